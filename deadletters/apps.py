@@ -13,10 +13,11 @@ class DeadLettersConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from deadletters import bootstrap, checks, sql, tasks  # noqa: F401 - registers checks and tasks
+        from deadletters import bootstrap, checks, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.alerts.channels import DESTINATION_PREFIX, AlertTransport
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
+        from deadletters.lifecycle import sql
         from deadletters.models import DeadLetter, DeadLetterSubject
         from queues import definitions, fixtures, migrating
         from queues.core.dead_letters import CONNECTOR_PREFIX

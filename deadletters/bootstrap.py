@@ -12,9 +12,9 @@ from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, router, transaction
 
 from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.core.permissions import GROUPS, VIEW
-from deadletters.policies.defaults import DEFAULT_POLICIES
-from deadletters.subjects.rules import record_settings
+from deadletters.base.permissions import GROUPS, VIEW
+from deadletters.contents.subjects.rules import record_settings
+from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
 from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")

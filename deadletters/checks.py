@@ -17,12 +17,12 @@ from django.template.backends.django import DjangoTemplates
 from django.urls import NoReverseMatch, reverse
 
 from deadletters.alerts.channels import is_valid_url
+from deadletters.base.display import links
 from deadletters.conf import conf
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
-from deadletters.display import links
-from deadletters.payloads.decoders import check_decoders
-from deadletters.subjects.rules import list_configured_rules
+from deadletters.contents.payloads.decoders import check_decoders
+from deadletters.contents.subjects.rules import list_configured_rules
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 

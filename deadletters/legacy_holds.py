@@ -10,7 +10,7 @@ from uuid import UUID
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from deadletters.lifecycle import GIVEN_UP, HELD, OPEN
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN
 from deadletters.models import Disposition
 
 BATCH_SIZE = 5_000

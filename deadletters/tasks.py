@@ -9,16 +9,15 @@ from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules, get_check_interval
+from deadletters.base.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
 from deadletters.connectors import Connector
 from deadletters.connectors.celery import reception, running, task_counts, workers
 from deadletters.connectors.importing import importer
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
-from deadletters.core.schedule import RECOVERY_SCHEDULE
-from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
-from deadletters.groups import refingerprint, rollup
-from deadletters.letters import search
-from deadletters.letters.services import retention
+from deadletters.contents.subjects import scan
+from deadletters.lifecycle.policies import apply
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import (
     ConnectorState,
     DeadLetter,
@@ -32,10 +31,11 @@ from deadletters.models import (
     SubjectDelta,
 )
 from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT, HAS_UNPARSED_ERROR
-from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from deadletters.reports import progress
-from deadletters.subjects import scan
+from deadletters.triage.groups import refingerprint, rollup
+from deadletters.triage.letters import search
+from deadletters.triage.letters.services import retention
 from queues import periodic, polling, schedule, wakeups
 from queues.conf import conf
 from queues.models import ServiceInstance

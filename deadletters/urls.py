@@ -29,8 +29,8 @@ from deadletters.web.letters import (
     saved_views,
     subject_rules,
 )
-from deadletters.web.operations import messages, subscriptions
-from deadletters.web.operations import views as queues
+from deadletters.web.queues import messages, subscriptions
+from deadletters.web.queues import views as queues
 from deadletters.web.recovery import views as runs
 
 

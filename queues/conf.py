@@ -44,7 +44,7 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
 }
 """The default name of the Celery queue for each role. A source's role is its short name."""
 
-DASHBOARD_STORE = "deadletters.letters.store.Store"
+DASHBOARD_STORE = "deadletters.triage.letters.store.Store"
 
 REMOVED_SETTINGS = (
     "CLAIM_BATCH",

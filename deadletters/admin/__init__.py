@@ -1,4 +1,4 @@
-"""Django admin integration. Triage fields and settings are editable, and each change is audited."""
+"""The Django admin, which edits policies, rules and triage fields, and audits each change. Start with `base`."""
 
 from django.apps import apps
 from django.contrib import admin

@@ -13,8 +13,8 @@ from deadletters.alerts.channels import AlertNotSent
 from deadletters.alerts.conditions import is_queue
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
+from deadletters.base import permissions
 from deadletters.conf import conf
-from deadletters.core import permissions
 from deadletters.models import AlertKind, AlertRule, DeadLetter
 from deadletters.models.letters import TYPE_PREFIX
 

@@ -20,11 +20,11 @@ from django.views.decorators.csrf import csrf_exempt, csrf_protect
 
 from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, UnreadableBody
-from deadletters.core.requests import FORM_TYPES, check_body
-from deadletters.core.rights import explain_refusal, get_allowed_sources
-from deadletters.letters.services import ChangeSet
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange, UnreadableBody
+from deadletters.base.requests import FORM_TYPES, check_body
+from deadletters.base.rights import explain_refusal, get_allowed_sources
+from deadletters.triage.letters.services import ChangeSet
 from queues.admin import base as queues_admin
 
 

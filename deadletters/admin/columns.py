@@ -7,9 +7,9 @@ from django.contrib import admin
 from django.template.loader import render_to_string
 from django.urls import NoReverseMatch, reverse
 
+from deadletters.base.filters import reason_name
+from deadletters.base.labels import get_label, get_reason_title
 from deadletters.common.text import truncate
-from deadletters.core.labels import get_label, get_reason_title
-from deadletters.filters import reason_name
 from deadletters.models import DeadLetter, FailureGroup
 from queues.admin.base import EMPTY, table
 from queues.masking.text import mask_text

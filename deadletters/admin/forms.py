@@ -9,12 +9,12 @@ from django.core.exceptions import ValidationError
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
-from deadletters.core.digests import get_digest
-from deadletters.core.exceptions import add_service_error
-from deadletters.core.fields import ReasonField
-from deadletters.filters import SOURCES, get_source_table
-from deadletters.letters.forms import TriageForm
-from deadletters.letters.queries.sources import list_sources
+from deadletters.base.digests import get_digest
+from deadletters.base.exceptions import add_service_error
+from deadletters.base.fields import ReasonField
+from deadletters.base.filters import SOURCES, get_source_table
+from deadletters.triage.letters.forms import TriageForm
+from deadletters.triage.letters.queries.sources import list_sources
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Any]

@@ -15,17 +15,17 @@ from deadletters.admin.columns import (
     notes_table,
 )
 from deadletters.admin.forms import build_triage_form
-from deadletters.groups.queries import counts
-from deadletters.groups.services import change_group
-from deadletters.letters.descriptions import described
-from deadletters.letters.forms import SETTABLE_STATES, GroupTriageForm
-from deadletters.letters.services import ChangeSet
 from deadletters.models import (
     FailureGroup,
     GroupFingerprint,
     GroupState,
     RecoveryStatus,
 )
+from deadletters.triage.groups.queries import counts
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters.descriptions import described
+from deadletters.triage.letters.forms import SETTABLE_STATES, GroupTriageForm
+from deadletters.triage.letters.services import ChangeSet
 from queues.admin.base import MAX_LINE, masked, table
 from queues.models import Source
 

@@ -17,17 +17,17 @@ from deadletters.admin.columns import (
     reason_label,
 )
 from deadletters.admin.forms import build_triage_form
+from deadletters.base.filters import reason_name
+from deadletters.base.labels import get_label, get_reason_title
+from deadletters.base.permissions import VIEW
 from deadletters.common.failures.reasons import SOURCE_REASONS
-from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.permissions import VIEW
-from deadletters.filters import reason_name
-from deadletters.letters.actions import TRIAGE_ACTIONS
-from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.queries.rows import load_error_lines
-from deadletters.letters.services import ChangeSet, change_letter
+from deadletters.contents.subjects.queries import count_by_subject
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
-from deadletters.subjects.queries import count_by_subject
+from deadletters.triage.letters.actions import TRIAGE_ACTIONS
+from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.rows import load_error_lines
+from deadletters.triage.letters.services import ChangeSet, change_letter
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_subject

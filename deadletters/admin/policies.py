@@ -27,16 +27,16 @@ from deadletters.admin.policy_terms import (
     get_reason_labels,
 )
 from deadletters.admin.prefill import PrefilledAdmin
-from deadletters.core import permissions
-from deadletters.core.digests import get_digest
-from deadletters.core.exceptions import add_service_error
-from deadletters.core.rights import describe_sources
-from deadletters.groups.refingerprint import parse_errors
+from deadletters.base import permissions
+from deadletters.base.digests import get_digest
+from deadletters.base.exceptions import add_service_error
+from deadletters.base.rights import describe_sources
+from deadletters.contents.payloads.page_errors import hide_in_letter_error
+from deadletters.lifecycle.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from deadletters.models import DeadLetter, ExhaustedAction, LegalHold, RecoveryPolicy
-from deadletters.operations import pauses as pause_services
-from deadletters.payloads.page_errors import hide_in_letter_error
-from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from deadletters.recovery import probes
+from deadletters.triage.groups.refingerprint import parse_errors
+from deadletters.triage.queues import pauses as pause_services
 from queues.admin.base import MAX_LINE
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import BROKER, INBOX, SOURCES

@@ -10,12 +10,12 @@ from functools import partial
 from django.db.models import BooleanField, F, Func, Max, Q, QuerySet, Value
 from django.db.models.functions import Left
 
-from deadletters.core.labels import display_name
-from deadletters.display.sections import load_section
+from deadletters.base.display.sections import load_section
+from deadletters.base.labels import display_name
+from deadletters.lifecycle.policies.decisions import FailureKind
+from deadletters.lifecycle.policies.simulate import choose_policies_with
 from deadletters.models import DeadLetter, Generation, RecoveryPolicy, SourceWorker, TaskCount
 from deadletters.models.letters import TYPE_PREFIX
-from deadletters.policies.decisions import FailureKind
-from deadletters.policies.simulate import choose_policies_with
 from queues.core.outcomes import Cause
 from queues.core.sources import BROKER, INBOX, SOURCES
 from queues.db import fetch_all

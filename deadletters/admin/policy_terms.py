@@ -7,16 +7,13 @@ from functools import partial
 from django.utils import timezone
 
 from deadletters.admin.policy_checks import format_error
+from deadletters.base.labels import display_name, get_label
+from deadletters.base.rights import describe_sources
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core.labels import display_name, get_label
-from deadletters.core.rights import describe_sources
-from deadletters.core.schedule import is_recovery_enabled
-from deadletters.lifecycle import FIRST_REPEAT_INTERVAL, MAX_REPEATS, Decision
-from deadletters.models import DeadLetter, ExhaustedAction, RecoveryPolicy
-from deadletters.policies.decisions import FailureKind, decide
-from deadletters.policies.simulate import (
+from deadletters.lifecycle.policies.decisions import FailureKind, decide
+from deadletters.lifecycle.policies.simulate import (
     Effect,
     PolicyChange,
     choose_policies_with,
@@ -24,6 +21,9 @@ from deadletters.policies.simulate import (
     get_outlook,
     simulate,
 )
+from deadletters.lifecycle.rules import FIRST_REPEAT_INTERVAL, MAX_REPEATS, Decision
+from deadletters.lifecycle.schedule import is_recovery_enabled
+from deadletters.models import DeadLetter, ExhaustedAction, RecoveryPolicy
 from deadletters.recovery.progress import format_duration
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import SOURCES

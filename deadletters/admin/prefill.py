@@ -9,12 +9,12 @@ from django.http import HttpRequest
 from django.utils import timezone
 
 from deadletters.admin.base import AuditedAdmin
-from deadletters.core.rights import get_allowed_sources
-from deadletters.filters import LetterFilter
-from deadletters.groups.queries.recent import SAMPLE_SIZE
-from deadletters.letters.queries import listing
-from deadletters.letters.queries.sources import get_filter_value
+from deadletters.base.filters import LetterFilter
+from deadletters.base.rights import get_allowed_sources
 from deadletters.models import DeadLetter
+from deadletters.triage.groups.queries.recent import SAMPLE_SIZE
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.sources import get_filter_value
 from queues.masking.text import mask_text
 
 

@@ -8,8 +8,8 @@ from django.contrib import admin
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
+from deadletters.contents.subjects.fields import preview_rule
 from deadletters.models import SubjectRule
-from deadletters.subjects.fields import preview_rule
 
 PREVIEW = "_preview"
 """Name of the "Preview" submit button."""

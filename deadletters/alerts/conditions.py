@@ -29,14 +29,8 @@ from deadletters.conf import conf
 from deadletters.connectors.celery.reception import get_heard_until
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.errors.fingerprints import VERSION
-from deadletters.groups.queries import group_types, sources
-from deadletters.groups.queries.group_types import GroupType
-from deadletters.groups.queries.mutes import IsFullyMuted
-from deadletters.groups.queries.waits import count_waits
-from deadletters.letters.descriptions import refresh
-from deadletters.letters.queries.sources import get_filter_value
-from deadletters.lifecycle import HOLD_REASONS
+from deadletters.contents.errors.fingerprints import VERSION
+from deadletters.lifecycle.rules import HOLD_REASONS
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -58,6 +52,12 @@ from deadletters.models import (
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.reception import DATABASE
 from deadletters.models.run_reasons import StopReason
+from deadletters.triage.groups.queries import group_types, sources
+from deadletters.triage.groups.queries.group_types import GroupType
+from deadletters.triage.groups.queries.mutes import IsFullyMuted
+from deadletters.triage.groups.queries.waits import count_waits
+from deadletters.triage.letters.descriptions import refresh
+from deadletters.triage.letters.queries.sources import get_filter_value
 from queues.core.sources import BROKER, SOURCES
 from queues.masking.text import mask_text
 from queues.models import ServiceInstance

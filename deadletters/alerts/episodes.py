@@ -25,14 +25,14 @@ from deadletters.alerts.conditions import (
     get_settled_groups,
     matches_type,
 )
+from deadletters.base.timeouts import is_timeout
 from deadletters.conf import conf
-from deadletters.core.timeouts import is_timeout
-from deadletters.groups.queries.counts import count_by_group
-from deadletters.groups.queries.episodes import QUIET_DAY, Episode, find_active_letters, list_episodes
-from deadletters.groups.queries.mutes import IsFullyMuted
-from deadletters.groups.queries.waits import GroupWait, count_waits
-from deadletters.lifecycle import UNRESOLVED
+from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.models import Alert, AlertKind, AlertRule, FailureGroup, GroupAlias, GroupState
+from deadletters.triage.groups.queries.counts import count_by_group
+from deadletters.triage.groups.queries.episodes import QUIET_DAY, Episode, find_active_letters, list_episodes
+from deadletters.triage.groups.queries.mutes import IsFullyMuted
+from deadletters.triage.groups.queries.waits import GroupWait, count_waits
 from queues.logs import get_logger
 from queues.masking.text import mask_text
 from queues.store.controls import database_now

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from deadletters.alerts.channels import DESTINATION_PREFIX
 from deadletters.conf import conf
-from deadletters.lifecycle import HELD, OPEN, RECOVERING
+from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX
 from queues.core.messages import stream_uuid

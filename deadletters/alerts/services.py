@@ -13,10 +13,10 @@ from deadletters.alerts import channels, episodes
 from deadletters.alerts.channels import Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding, add_source
 from deadletters.alerts.defaults import create_default_alert_rules
+from deadletters.base.timeouts import statement_timeout
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
-from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.core.sources import SHORT_NAMES
 from queues.logs import get_logger

@@ -1,4 +1,7 @@
-"""The REST API. It needs the `api` extra. See `docs/how-to/api.md`."""
+"""The REST API. It needs the `api` extra. See `docs/how-to/api.md`.
+
+Start with `views`, which serves operators, or `workers`, which serves the client.
+"""
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured

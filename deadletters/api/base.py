@@ -24,11 +24,11 @@ from deadletters.api import idempotency
 from deadletters.api.responses import get_errors, invalid_response, json_response, respond_to_exception
 from deadletters.api.tokens import BearerAuthentication
 from deadletters.audit.log import attribute_to, record_denied
+from deadletters.base.filters import ListFilter
+from deadletters.base.permissions import VIEW
+from deadletters.base.requests import check_body
+from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
-from deadletters.core.permissions import VIEW
-from deadletters.core.requests import check_body
-from deadletters.core.timeouts import statement_timeout
-from deadletters.filters import ListFilter
 from deadletters.reports.shapes import Shape
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import PayloadUnreadable

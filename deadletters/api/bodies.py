@@ -9,15 +9,15 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 from rest_framework import ISO_8601, serializers
 
-from deadletters.core.fields import MAX_REASON
-from deadletters.filters import DISPOSITIONS, LetterFilter
-from deadletters.filters.fields import MAX_NAME
-from deadletters.filters.selection import MAX_SELECTED, Letters, Matching
-from deadletters.letters.actions import TRIAGE_ACTIONS
-from deadletters.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
-from deadletters.letters.services import MAX_NOTE
+from deadletters.base.fields import MAX_REASON
+from deadletters.base.filters import DISPOSITIONS, LetterFilter
+from deadletters.base.filters.fields import MAX_NAME
+from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
 from deadletters.recovery.plan import Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
+from deadletters.triage.letters.actions import TRIAGE_ACTIONS
+from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
+from deadletters.triage.letters.services import MAX_NOTE
 
 CLEARABLE: Mapping[str, Any] = {"required": False, "allow_null": True}
 DESTINATION_HELP = "Send to this known queue of the source instead. Also needs `deadletters.edit_payload`."

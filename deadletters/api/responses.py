@@ -18,9 +18,9 @@ from django.views.decorators.csrf import csrf_exempt
 from rest_framework import exceptions
 from rest_framework.settings import api_settings
 
-from deadletters.core.exceptions import StaleChange, UnreadableBody, error_message
-from deadletters.core.rights import SourceDenied
-from deadletters.core.timeouts import is_timeout
+from deadletters.base.exceptions import StaleChange, UnreadableBody, error_message
+from deadletters.base.rights import SourceDenied
+from deadletters.base.timeouts import is_timeout
 from deadletters.erasure import services as erasure
 from deadletters.reports.shapes import List, Nested, Shape, Text
 from queues.core.json_text import dump_json

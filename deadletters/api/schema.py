@@ -21,7 +21,7 @@ from deadletters.api import idempotency
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import ERROR
 from deadletters.api.workers import WorkerOperation
-from deadletters.filters import SIZES
+from deadletters.base.filters import SIZES
 from deadletters.reports import shapes
 
 READ_ERRORS = (400, 401, 403, 404, 503)

@@ -6,11 +6,11 @@ from django import forms
 
 from deadletters.api.bodies import get_field_name
 from deadletters.connectors.importing.storage import ImportOutcome
-from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.queries.detail import get_call_choices
-from deadletters.letters.queries.listing import Omission
-from deadletters.reports import export_audit, export_letters, export_records
+from deadletters.reports.exports import audit, letters, records
 from deadletters.reports.shapes import Boolean, Choice, Field, Id, Integer, List, Masked, Nested, Shape, Text, Time
+from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.detail import get_call_choices
+from deadletters.triage.letters.queries.listing import Omission
 
 _FIELD_CLASSES = {forms.DateTimeField: Time, forms.IntegerField: Integer, forms.BooleanField: Boolean, object: Masked}
 
@@ -22,7 +22,7 @@ def get_triage_shape() -> Shape:
         "group_id": Id(null=True, help_text="Null until a worker has grouped the letter."),
     }
     for column, form_field in LetterTriageForm.base_fields.items():
-        if (name := get_field_name(column)) not in export_letters.LETTER.fields:
+        if (name := get_field_name(column)) not in letters.LETTER.fields:
             field_class = next(api for form, api in _FIELD_CLASSES.items() if isinstance(form_field, form))
             fields[name] = field_class(column, null=True)
     return Shape("Triage", **fields)
@@ -55,7 +55,7 @@ LETTER_RISKS = Shape(
     linked_tasks=List(Nested(_LINKED_TASK), lambda letter: (letter.origin or {}).get("linked_tasks", [])),
     has_unreadable_body=Boolean(lambda letter: "is_unchecked" in (letter.origin or {})),
 )
-LETTER = Shape("Letter", **export_letters.LETTER.fields, **get_triage_shape().fields, **LETTER_RISKS.fields)
+LETTER = Shape("Letter", **letters.LETTER.fields, **get_triage_shape().fields, **LETTER_RISKS.fields)
 _RISK = Shape(
     "Risk",
     key=Text(),
@@ -79,8 +79,8 @@ CANCELLATION = Shape(
     has_more=Boolean(help_text="More recoveries remain. Stop a run again; a group's hold continues by itself."),
 )
 TRIAGE_OUTCOME = Shape("TriageOutcome", **OUTCOME.fields, **CANCELLATION.fields)
-TRIAGED_GROUP = Shape("TriagedGroup", **export_records.GROUP.fields, **CANCELLATION.fields)
-STOPPED_RUN = Shape("StoppedRun", **export_records.RUN_STATUS.fields, **CANCELLATION.fields)
+TRIAGED_GROUP = Shape("TriagedGroup", **records.GROUP.fields, **CANCELLATION.fields)
+STOPPED_RUN = Shape("StoppedRun", **records.RUN_STATUS.fields, **CANCELLATION.fields)
 REPORT_OUTCOME = Shape(
     "ReportOutcome", dead_letter_id=Id(), outcome=Choice({each.value: each for each in ImportOutcome})
 )
@@ -104,12 +104,12 @@ _SOURCE = Shape(
 SOURCE_LIST = Shape("SourceList", results=List(Nested(_SOURCE)))
 
 LETTER_PAGE = _paginate(
-    Shape("LetterRow", **export_letters.LETTER_ROW.fields, version=Integer("row_version")),
+    Shape("LetterRow", **letters.LETTER_ROW.fields, version=Integer("row_version")),
     skipped=List(Choice(Omission), "skipped_messages", help_text="Why `truncated` is true."),
 )
-NOTE_PAGE = _paginate(export_letters.NOTE)
-GROUP_PAGE = _paginate(export_records.GROUP)
-SUBJECT_PAGE = _paginate(export_records.SUBJECT)
-RUN_PAGE = _paginate(export_records.RUN)
-RUN_ITEM_PAGE = _paginate(export_records.RUN_ITEM)
-AUDIT_PAGE = _paginate(export_audit.AUDIT_ENTRY)
+NOTE_PAGE = _paginate(letters.NOTE)
+GROUP_PAGE = _paginate(records.GROUP)
+SUBJECT_PAGE = _paginate(records.SUBJECT)
+RUN_PAGE = _paginate(records.RUN)
+RUN_ITEM_PAGE = _paginate(records.RUN_ITEM)
+AUDIT_PAGE = _paginate(audit.AUDIT_ENTRY)

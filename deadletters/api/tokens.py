@@ -16,10 +16,10 @@ from rest_framework.exceptions import AuthenticationFailed
 from rest_framework.request import Request
 
 from deadletters.audit import log
+from deadletters.base.exceptions import field_error
 from deadletters.common.text import escape_controls
-from deadletters.core.exceptions import field_error
 from deadletters.models import TokenName
-from deadletters.reports.export_formats import format_time
+from deadletters.reports.exports.formats import format_time
 
 MAX_DAYS = 730
 MAX_NAME_LENGTH = 100

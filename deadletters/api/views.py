@@ -17,11 +17,7 @@ from deadletters.api import bodies, shapes
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import error_response
 from deadletters.audit import queries as audit_queries
-from deadletters.connectors.importing import jsonlines, reporting
-from deadletters.core.permissions import PURGE, RECOVER, REPORT, TRIAGE
-from deadletters.erasure import services as erasure
-from deadletters.erasure.reports import ERASURE
-from deadletters.filters import (
+from deadletters.base.filters import (
     AuditFilter,
     CursorPage,
     GroupFilter,
@@ -32,27 +28,31 @@ from deadletters.filters import (
     RunFilter,
     SubjectFilter,
 )
-from deadletters.filters.base import term
-from deadletters.filters.fields import MAX_NAME, TextField
-from deadletters.groups.queries import listing as group_listing
-from deadletters.groups.queries import lookup
-from deadletters.groups.queries.group_rows import build_rows
-from deadletters.groups.services import change_group
-from deadletters.letters import services
-from deadletters.letters.actions import ACTIONS
-from deadletters.letters.queries import detail, listing
+from deadletters.base.filters.base import term
+from deadletters.base.filters.fields import MAX_NAME, TextField
+from deadletters.base.permissions import PURGE, RECOVER, REPORT, TRIAGE
+from deadletters.connectors.importing import jsonlines, reporting
+from deadletters.contents.subjects import listing as subjects
+from deadletters.contents.subjects.queries import get_subject_key
+from deadletters.erasure import services as erasure
+from deadletters.erasure.reports import ERASURE
 from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
-from deadletters.reports import export_queries
-from deadletters.reports.export_letters import NOTE, serialize_detail
-from deadletters.reports.export_records import GROUP, RUN, RUN_STATUS, serialize_group
+from deadletters.reports.exports import queries
+from deadletters.reports.exports.letters import NOTE, serialize_detail
+from deadletters.reports.exports.records import GROUP, RUN, RUN_STATUS, serialize_group
 from deadletters.reports.sources import get_sources
-from deadletters.subjects import listing as subjects
-from deadletters.subjects.queries import get_subject_key
+from deadletters.triage.groups.queries import listing as group_listing
+from deadletters.triage.groups.queries import lookup
+from deadletters.triage.groups.queries.group_rows import build_rows
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.queries import detail, listing
 from queues.core.exceptions import PayloadUnreadable
 from queues.masking.text import mask_subject
 
@@ -93,7 +93,7 @@ class LetterList(Endpoint):
     def get(self, _request: Request, filters: LetterFilter) -> JSON:
         """List dead letters, newest first."""
         page = listing.get_page(filters, now=timezone.now())
-        return shapes.LETTER_PAGE.serialize(page, rows=export_queries.load_chunk(page.rows, with_payload=False))
+        return shapes.LETTER_PAGE.serialize(page, rows=queries.load_chunk(page.rows, with_payload=False))
 
 
 class LetterDetail(Endpoint):

@@ -35,6 +35,8 @@ from rest_framework.serializers import (
 from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
+from deadletters.base.requests import WAS_QUEUED, WAS_REFUSED, check_body
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
 from deadletters.connectors.celery.heartbeats import save_heartbeat
@@ -42,8 +44,6 @@ from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
 from deadletters.connectors.remote import admission, batches, claims, pace, throttle, tokens, upload_pace
-from deadletters.core.requests import WAS_QUEUED, WAS_REFUSED, check_body
-from deadletters.core.timeouts import is_timeout, statement_timeout
 from queues.conf import conf as queues_conf
 from queues.logs import get_logger
 

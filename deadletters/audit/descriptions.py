@@ -14,8 +14,8 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
+from deadletters.base.labels import get_label, get_title
 from deadletters.common.text import truncate
-from deadletters.core.labels import get_label, get_title
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from queues.core.json_text import dump_json
 from queues.core.sources import SHORT_NAMES

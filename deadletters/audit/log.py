@@ -21,9 +21,9 @@ from django.db.models import QuerySet
 from django.db.models.functions import Left, Now
 from django.http import HttpRequest
 
+from deadletters.base.requests import get_client_address
+from deadletters.base.rights import SourceDenied, explain_refusal, explain_selection_refusal
 from deadletters.common.text import make_storable
-from deadletters.core.requests import get_client_address
-from deadletters.core.rights import SourceDenied, explain_refusal, explain_selection_refusal
 from deadletters.models import AuditText, DeadLetter, OperatorAction, TokenName
 from deadletters.models.activity import NAME_PREFIX
 from queues.masking.text import mask_and_truncate, mask_text

@@ -14,8 +14,8 @@ from django.db.models import Q, QuerySet, TextField
 from django.db.models.functions import Cast, Left
 
 from deadletters.audit.log import ACCOUNT_ACTIONS, DENIED
-from deadletters.core.permissions import AUDIT_ACCOUNTS
-from deadletters.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
+from deadletters.base.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
+from deadletters.base.permissions import AUDIT_ACCOUNTS
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.json_text import MAX_DEPTH

@@ -1,5 +1,7 @@
 """Connectors import dead letters from other systems and redeliver them. See `docs/reference/connectors.md`.
 
+Start with `base`, which each folder for a broker implements. `importing/` turns their messages into letters.
+
 The functions are imported lazily, because they need models, and a connector's module must import without them.
 """
 

@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
+from deadletters.base.digests import get_digest
 from deadletters.connectors.base import Connector, Route
-from deadletters.core.digests import get_digest
 
 Destinations = Mapping[str, str | Sequence[Mapping[str, Any]]]
 

@@ -16,6 +16,7 @@ from django.utils.translation import gettext_noop
 
 from deadletters import legacy_warnings
 from deadletters.audit.log import Actor
+from deadletters.base.exceptions import field_error
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import WarningCode
@@ -25,10 +26,9 @@ from deadletters.connectors.celery.task_queues import find_consumed
 from deadletters.connectors.importing.evidence import save_warnings
 from deadletters.connectors.refusals import release_rerouted
 from deadletters.connectors.registry import get_connectors, load_all_connectors
-from deadletters.core.exceptions import field_error
+from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus, SourceWorker
 from deadletters.models.letters import IS_ROUTABLE
-from deadletters.policies.decisions import apply_policies
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 

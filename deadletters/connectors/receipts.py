@@ -1,4 +1,4 @@
-"""Check recovery tokens, and record the receipts of consumers. See `sql/receipts.sql`."""
+"""Check recovery tokens, and record the receipts of consumers. See `receipts.sql`."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -8,13 +8,13 @@ from uuid import UUID
 
 from django.db import transaction
 
+from deadletters.base import wakeups
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import DEFAULT_LIMITS
 from deadletters.common.text import excerpt
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, Receipt, Retry, SourceKind
 from deadletters.connectors.registry import get_connectors
-from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.db import as_dict, fetch_all, fetch_value, uuid_array
@@ -140,7 +140,7 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
 
 
 def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
-    """Postpone the deadlines of recoveries that are retrying. Invalid tokens are ignored. See `sql/progress.sql`."""
+    """Postpone the deadlines of recoveries that are retrying. Invalid tokens are ignored. See `progress.sql`."""
     if not (tokens := find_tokens((retry.token for retry in retries), connector)):
         return
     with_receipts = {name for name, each in get_connectors().items() if each.sends_receipts}

@@ -10,6 +10,8 @@ from uuid import UUID
 from django.db import transaction
 
 from deadletters.audit import log
+from deadletters.base import wakeups
+from deadletters.base.timeouts import statement_timeout
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS
@@ -18,10 +20,8 @@ from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, Refusal
 from deadletters.connectors.importing.rows import MAX_BUILD_LENGTH
 from deadletters.connectors.receipts import find_tokens
-from deadletters.core import wakeups
-from deadletters.core.timeouts import statement_timeout
-from deadletters.core.transitions import apply_event
-from deadletters.lifecycle import HELD, Event
+from deadletters.lifecycle.rules import HELD, Event
+from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import DeadLetter, FailureGroup, RecoveryToken, SourceWorker
 from deadletters.models.search import PENDING
 from deadletters.models.sources import IS_LIVE_SQL

@@ -15,9 +15,10 @@ from django.contrib.postgres.fields import ArrayField
 from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, TextField, Value
 from django.db.models.functions import Cast
 
-from deadletters.core import wakeups
+from deadletters.base import wakeups
+from deadletters.contents.subjects.holds import IS_PROTECTED
+from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure.mentions import Mentions, join_columns
-from deadletters.groups import regrouping, rollup
 from deadletters.models import (
     AuditText,
     ConnectorState,
@@ -39,9 +40,8 @@ from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
-from deadletters.reports.export_letters import NOTE
-from deadletters.subjects.holds import IS_PROTECTED
-from deadletters.subjects.queries import get_subject_key
+from deadletters.reports.exports.letters import NOTE
+from deadletters.triage.groups import regrouping, rollup
 from queues.core.json_text import dump_json
 from queues.core.sources import BROKER, INBOX
 from queues.db import fetch_all

@@ -19,21 +19,21 @@ from django.utils.translation import gettext as _
 from psycopg.errors import DeadlockDetected
 
 from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.exceptions import field_error
+from deadletters.base.rights import get_allowed_sources
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.text import is_storable_text
 from deadletters.conf import conf
-from deadletters.core import permissions
-from deadletters.core.exceptions import field_error
-from deadletters.core.rights import get_allowed_sources
-from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.contents.subjects import erased, scan
+from deadletters.contents.subjects.finding import find_subjects
+from deadletters.contents.subjects.rules import load_rules, record_settings
 from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import ErasureReport, Kept
 from deadletters.erasure.steps import Step, Steps, select_letters
-from deadletters.letters.services.changes import clean_reason
 from deadletters.models import Erasure, LegalHold
-from deadletters.subjects import erased, scan
-from deadletters.subjects.finding import find_subjects
-from deadletters.subjects.rules import load_rules, record_settings
+from deadletters.triage.letters.services.changes import clean_reason
 from queues.db import execute
 from queues.masking.text import mask_subject
 

@@ -12,11 +12,11 @@ from django.db import DEFAULT_DB_ALIAS, router
 from django.db.models import Exists, Model, OuterRef, QuerySet
 from django.db.models.functions import Left
 
+from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
-from deadletters.core.timeouts import statement_timeout
+from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure.copies import Copies, filter_by_group, list_messages
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
-from deadletters.letters.services.purge import purge_letters
 from deadletters.models import (
     AuditText,
     ConnectorState,
@@ -36,7 +36,7 @@ from deadletters.models import (
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX
-from deadletters.subjects.queries import get_subject_key
+from deadletters.triage.letters.services.purge import purge_letters
 from queues.models import DeliveryLogEntry, OutboxMessage
 
 PURGE_BATCH_SIZE = 500

@@ -1,4 +1,4 @@
-"""Models of the deadletters app."""
+"""The tables of letters, groups, recoveries, sources and alerts, and their choices. Start with `letters`."""
 
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.alerts import Alert, AlertKind, AlertRule

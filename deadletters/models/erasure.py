@@ -11,7 +11,7 @@ class Erasure(models.Model):
     The subject's ID is not stored, so the caller passes it again with each step.
 
     Attributes:
-        digest: The keyed hash of the subject. See `deadletters.subjects.erased`.
+        digest: The keyed hash of the subject. See `deadletters.contents.subjects.erased`.
         key_id: Identifies the key of that hash, without revealing it.
         sources: NULL, unless version 0.1.0 has erased the subject from only these sources.
         can_reveal: The user could reveal masked values, and so may learn where the ID still occurs.

@@ -1,7 +1,7 @@
 """Failure groups and their counters.
 
 Triggers append deltas instead of updating shared counter rows, so concurrent failures never wait for each other.
-`deadletters.groups.rollup` adds the deltas to the counters. An exact count is a counter plus its pending deltas. In
+`triage.groups.rollup` adds the deltas to the counters. An exact count is a counter plus its pending deltas. In
 these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
 """
 

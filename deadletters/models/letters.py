@@ -33,7 +33,7 @@ HAS_OUTDATED_FINGERPRINT = (
     | Q(Q(error_text=None) | Q(error_text__regex=r"^\s*$"), error_fingerprint_version=2)
     | Q(error_fingerprint_version=3)
 )
-"""The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `sql/fingerprints.sql`."""
+"""The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `fingerprints.sql`."""
 
 IS_ROUTABLE = Q(origin__isnull=False) & (Q(destination__isnull=False) | ~Q(origin__has_key="unrecoverable_reason"))
 """The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
@@ -87,7 +87,7 @@ WAIT_KEY_SQL = (
     " || (muted_until IS NULL AND muted_until_generation IS NULL)::text || coalesce(left(hold_reason, 20), '')"
     " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\""
 )
-"""The stored facts that tell a letter which is left to a person from the others. See `groups/queries/waits.py`."""
+"""The stored facts that tell a letter which is left to a person from the others. See `groups.queries.waits`."""
 
 
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
@@ -130,7 +130,7 @@ class DeadLetter(models.Model):
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
-        last_event: The `lifecycle.Event` of the latest transition, or None if there has been none.
+        last_event: The `lifecycle.rules.Event` of the latest transition, or None if there has been none.
         hold_reason: A `HoldReason`. A hold by an operator or a group is a disposition instead. A
             recovering or given-up letter keeps its reason, in case it is withdrawn or reopened.
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
@@ -139,7 +139,7 @@ class DeadLetter(models.Model):
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
         error_class: With `error_code`, as in `errors.fingerprints.Fingerprint`. Both are None until they are parsed.
-        repeat_count: How often automation has sent the letter although it may have run. See `sql/repeats.sql`.
+        repeat_count: How often automation has sent the letter although it may have run. See `repeats.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)

@@ -25,7 +25,7 @@ class ExhaustedAction(models.TextChoices):
 class RecoveryPolicy(models.Model):
     """The automatic recovery rule for the letters of a source, message type, error, cause and failure reason.
 
-    An empty field matches every letter. `deadletters_evaluate_policy` in `sql/policies.sql` chooses among the policies
+    An empty field matches every letter. `deadletters_evaluate_policy` in `policies.sql` chooses among the policies
     that match. The defaults are created once and can be edited in the admin.
     """
 

@@ -1,4 +1,4 @@
-"""The limits of auth groups. See `deadletters.core.rights`."""
+"""The limits of auth groups. See `deadletters.base.rights`."""
 
 from django.contrib.auth.models import Group
 from django.contrib.postgres.fields import ArrayField

@@ -45,7 +45,7 @@ class PauseReason(models.TextChoices):
 
 
 class ItemReason(models.TextChoices):
-    """Why an item was not recovered. Most codes come from `sql/rejections.sql` and `sql/recover.sql`."""
+    """Why an item was not recovered. Most codes come from `rejections.sql` and `recover.sql`."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     WITHDRAWN = "withdrawn", _("taken back from its queue by Give up, Hold or Stop, or by news of another delivery")

@@ -14,7 +14,7 @@ class LetterSearchEntry(models.Model):
     """What queries need from a letter's masked view. Only rows with the current `rules_version` may be used.
 
     This is a separate table so that moves and status changes do not have to update a trigram index. The triggers that
-    create, reset and delete entries are in `sql/search.sql`, and `letters.search` fills them in.
+    create, reset and delete entries are in `search.sql`, and `letters.search` fills them in.
 
     Attributes:
         reset_at: When the original last changed. An entry that was built from an earlier original is not saved.
@@ -28,7 +28,7 @@ class LetterSearchEntry(models.Model):
         attributes: See `payloads.attributes`.
         is_incomplete: The payload or the headers are hidden in any part, or too large for `attributes`.
         has_unnamed_arguments: The result of `deadletters_has_unnamed_arguments`, or None. Masking does not affect it.
-        subjects_version: The version of the subject rules that has seen the letter. See `sql/subjects.sql`.
+        subjects_version: The version of the subject rules that has seen the letter. See `subjects.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)

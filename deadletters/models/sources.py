@@ -196,7 +196,7 @@ class SourceWorker(models.Model):
 
 
 class Poller(models.Model):
-    """A worker's place among the few that poll for recoveries. See `sql/pollers.sql`.
+    """A worker's place among the few that poll for recoveries. See `pollers.sql`.
 
     Attributes:
         pool: A hash of the source and, for most pools, a queue, a broker and a build.

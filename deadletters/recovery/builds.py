@@ -3,7 +3,7 @@
 A new build may have fixed an error, so each eligible group gets one *build retry* on it, with a canary. A restart or
 a rollback is not a new build, and neither is a build without a name. The retry waits until all live workers of the
 service report the build. Until then old workers can still dead-letter messages, and a deployment cannot be told from
-builds that are named after their pods. `sql/build_retries.sql` defines which letters are eligible.
+builds that are named after their pods. `build_retries.sql` defines which letters are eligible.
 
 Other sources have builds of their own, which retry only the groups that are marked as fixed in them.
 """
@@ -20,19 +20,19 @@ from django.db.models import BooleanField, F, Func, Q
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters.selection import BuildRetry
+from deadletters.base.timeouts import is_timeout
 from deadletters.connectors import refusals
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core.exceptions import error_message
-from deadletters.core.schedule import is_recovery_enabled
-from deadletters.core.timeouts import is_timeout
-from deadletters.filters.selection import BuildRetry
-from deadletters.groups import refingerprint
+from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
 from deadletters.models.sources import IS_LIVE_SQL, WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
+from deadletters.triage.groups import refingerprint
 from queues import heartbeat
 from queues.conf import UNVERSIONED
 from queues.db import fetch_all, fetch_value

@@ -15,13 +15,13 @@ from django.db.models.functions import Now
 from django.utils import translation
 
 from deadletters.audit.log import record
-from deadletters.core.exceptions import error_message
-from deadletters.core.transitions import cancel_recoveries
-from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.lifecycle import Event
+from deadletters.base.exceptions import error_message
+from deadletters.base.wakeups import wake_dispatcher_after
+from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.rules import Event
+from deadletters.lifecycle.transitions import cancel_recoveries
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import duplicates, patching, probes, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import runs

@@ -8,12 +8,12 @@ from collections import defaultdict
 from uuid import UUID
 
 from deadletters.audit import log
-from deadletters.core.timeouts import statement_timeout
-from deadletters.core.transitions import apply_event
-from deadletters.lifecycle import Event
+from deadletters.base.timeouts import statement_timeout
+from deadletters.contents.payloads.letters import PARAMETERS
+from deadletters.lifecycle.rules import Event
+from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import DeadLetter, Disposition, RecoveryRun
 from deadletters.models.run_reasons import ItemReason
-from deadletters.payloads.letters import PARAMETERS
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
 from queues.db import execute, fetch_all

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.db import transaction
 
-from deadletters.core.timeouts import statement_timeout
+from deadletters.base.timeouts import statement_timeout
 from deadletters.recovery import scheduler
 from queues.conf import conf
 from queues.db import fetch_all

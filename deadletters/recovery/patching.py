@@ -15,15 +15,15 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor
-from deadletters.core.timeouts import is_timeout, statement_timeout
-from deadletters.letters.queries import versions
-from deadletters.letters.services import edit
+from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.contents.payloads.editable_json import DiffLine
+from deadletters.contents.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
 from deadletters.models.run_reasons import ItemReason, format_reason
-from deadletters.payloads.editable_json import DiffLine
-from deadletters.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
+from deadletters.triage.letters.queries import versions
+from deadletters.triage.letters.services import edit
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.json_text import dump_json

@@ -11,8 +11,8 @@ from django.db import models
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from deadletters.base.exceptions import field_error
 from deadletters.conf import MAX_WAIT_SECONDS, conf
-from deadletters.core.exceptions import field_error
 from deadletters.models import RecoveryRun
 from deadletters.recovery.progress import format_duration
 

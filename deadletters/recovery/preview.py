@@ -10,17 +10,17 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from deadletters.base.display.sections import load_section
 from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE, UNNAMED_NOTICE
-from deadletters.display.sections import load_section
-from deadletters.letters.queries.detail import get_call_choices, get_letter
-from deadletters.letters.queries.notes import get_related_notes
-from deadletters.letters.tasks import CallChoice
 from deadletters.models import ItemState, Note, RecoveryRun, RunState
-from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
 from deadletters.recovery.queries.preview import AgeSummary, ErrorCount, IdenticalCalls, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
+from deadletters.triage.letters.queries.detail import get_call_choices, get_letter
+from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.tasks import CallChoice
+from deadletters.triage.queues.queries.workers import get_handled_lanes, get_workers
 from queues.core.sources import PERSPECTIVES
 from queues.store.controls import database_now
 

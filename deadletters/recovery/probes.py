@@ -14,13 +14,13 @@ from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record
+from deadletters.base.rights import describe_sources
+from deadletters.base.wakeups import wake_dispatcher_after
 from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core.rights import describe_sources
-from deadletters.core.schedule import is_recovery_enabled
-from deadletters.core.transitions import apply_event, lock_calls
-from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.lifecycle import Decision, Event
+from deadletters.lifecycle.rules import Decision, Event
+from deadletters.lifecycle.schedule import is_recovery_enabled
+from deadletters.lifecycle.transitions import apply_event, lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -181,7 +181,7 @@ def should_wait_again(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
 
 
 def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
-    """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
+    """Make the items that the outage has failed wait again, and return their number. See `probes.sql`."""
     # A task that raised at first may now catch the error. Its developer has declared that to be a failure too.
     allows_caught = run.kind == RunKind.MANUAL and not run.plan.get("skip_warned")
     arguments = [run.pk, sent_before, allows_caught, REFUNDS, MAX_REFUNDS]

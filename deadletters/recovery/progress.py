@@ -8,7 +8,7 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.labels import format_time_unit
+from deadletters.base.labels import format_time_unit
 from deadletters.models import ItemState, RecoveryRun, RunState
 
 STATE_LABELS = {

@@ -7,13 +7,13 @@ from uuid import UUID
 from django.db import transaction
 
 from deadletters.audit import log
-from deadletters.core import permissions
-from deadletters.core.transitions import Cancellation, apply_event, hold_restored
-from deadletters.letters.services.bulk import BATCH_ROWS, triage_unresolved
-from deadletters.lifecycle import HELD, UNRESOLVED, Decision, Event
+from deadletters.base import permissions
+from deadletters.lifecycle.rules import HELD, UNRESOLVED, Decision, Event
+from deadletters.lifecycle.transitions import Cancellation, apply_event, hold_restored
 from deadletters.models import DeadLetter, RecoveryRun, RunState, TaskDelivery
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.recovery import services
+from deadletters.triage.letters.services.bulk import BATCH_ROWS, triage_unresolved
 
 RESTORED = "The database was restored from a backup."
 MAY_HAVE_RUN = "This letter may have been recovered after that backup was taken. Check before you recover it."

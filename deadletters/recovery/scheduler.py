@@ -15,13 +15,13 @@ from django.db.models import DurationField, ExpressionWrapper, OuterRef, Q, Subq
 from django.db.models.functions import Random
 
 from deadletters.audit.log import Actor
-from deadletters.core import wakeups
-from deadletters.core.timeouts import is_timeout, statement_timeout
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Letters, Matching
-from deadletters.groups import refingerprint
-from deadletters.letters.queries.sources import get_filter_value
-from deadletters.lifecycle import Decision
+from deadletters.base import wakeups
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Letters, Matching
+from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.lifecycle.policies.breaker import get_status
+from deadletters.lifecycle.policies.decisions import apply_policies, decide
+from deadletters.lifecycle.rules import Decision
 from deadletters.models import (
     DeadLetter,
     GroupFingerprint,
@@ -33,10 +33,10 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.run_reasons import ItemReason
-from deadletters.policies.breaker import get_status
-from deadletters.policies.decisions import apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.letters.queries.sources import get_filter_value
 from queues.db import fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now

@@ -20,25 +20,25 @@ from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection
+from deadletters.base import permissions, wakeups
+from deadletters.base.exceptions import StaleChange, field_error
+from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope
+from deadletters.base.rights import describe_sources, get_allowed_sources
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common.text import make_storable
 from deadletters.connectors import destinations
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core import permissions, wakeups
-from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.core.rights import describe_sources, get_allowed_sources
-from deadletters.core.transitions import Cancellation, cancel_recoveries
-from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope
-from deadletters.letters.queries import listing
+from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import probes, snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run, end_canary
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.recovery.window import ItemCounts
+from deadletters.triage.letters.queries import listing
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
 

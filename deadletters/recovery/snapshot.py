@@ -9,15 +9,15 @@ from django.db.models import Count, Max, OuterRef, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.connectors import destinations
-from deadletters.core.exceptions import error_message
-from deadletters.core.timeouts import is_timeout, statement_timeout
-from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
-from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
+from deadletters.triage.letters.queries import listing
 from queues.db import execute, fetch_all
 
 MAX_ITEMS = 1_000_000

@@ -8,9 +8,9 @@ from django.db.models import BooleanField, Exists, F, OuterRef, QuerySet, TextFi
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
+from deadletters.base.wakeups import wake_dispatcher_after
 from deadletters.connectors import destinations
-from deadletters.core.transitions import ignore_etas, lock_calls
-from deadletters.core.wakeups import wake_dispatcher_after
+from deadletters.lifecycle.transitions import ignore_etas, lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, StopReason

@@ -1,13 +1,13 @@
-"""End recoveries that have no outcome, so that no letter stays in Recovering for ever. See `sql/timeouts.sql`."""
+"""End recoveries that have no outcome, so that no letter stays in Recovering for ever. See `timeouts.sql`."""
 
 from datetime import timedelta
 from typing import Any
 
 from django.db import transaction
 
+from deadletters.base import wakeups
 from deadletters.connectors.remote import claims
-from deadletters.core import wakeups
-from deadletters.lifecycle import OUTCOME_TIMEOUT
+from deadletters.lifecycle.rules import OUTCOME_TIMEOUT
 from queues.db import fetch_value
 
 LOST_AFTER = timedelta(minutes=5)

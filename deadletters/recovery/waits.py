@@ -15,11 +15,11 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunState
 from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, format_reason
-from deadletters.operations.queries import messages, pauses
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import ItemCounts
+from deadletters.triage.queues.queries import messages, pauses
 from queues.store.controls import database_now
 
 MAX_LISTED_LETTERS = 10

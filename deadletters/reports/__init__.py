@@ -1,1 +1,1 @@
-"""Views across letters, groups and runs: the overview, subjects, saved views and exports."""
+"""Read across letters, groups and runs: the overview, health, metrics and `exports/`. Start with `overview`."""

@@ -17,18 +17,18 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.digests import get_sort_salt
+from deadletters.base.filters import STATUSES, AffectedFilter, CountCursor, CursorPage
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
-from deadletters.core import permissions
-from deadletters.core.digests import get_sort_salt
-from deadletters.core.timeouts import is_timeout, statement_timeout
-from deadletters.filters import STATUSES, AffectedFilter, CountCursor, CursorPage
-from deadletters.letters.queries import listing
+from deadletters.contents.subjects import scan
+from deadletters.contents.subjects.listing import MAX_TYPES, SubjectRow
+from deadletters.contents.subjects.rules import load_rules
 from deadletters.models import DeadLetter, DeadLetterSubject, ItemState, LetterSearchEntry, RecoveryItem, RecoveryStatus
-from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
-from deadletters.reports.export_queries import PAGE_SIZE
-from deadletters.subjects import scan
-from deadletters.subjects.listing import MAX_TYPES, SubjectRow
-from deadletters.subjects.rules import load_rules
+from deadletters.reports.exports.formats import ExportFormat, format_time, stream_export
+from deadletters.reports.exports.queries import PAGE_SIZE
+from deadletters.triage.letters.queries import listing
 from queues.db import Row, fetch_all
 from queues.masking.text import mask_subject, mask_text
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Sequence
 
-from deadletters.filters import SOURCES
-from deadletters.letters.queries.sources import list_sources
+from deadletters.base.filters import SOURCES
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
+from deadletters.triage.letters.queries.sources import list_sources
 from queues.db import fetch_distinct
 from queues.masking.text import mask_text
 from queues.models import Destination, Perspective, PerspectiveSubscription

@@ -7,11 +7,11 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.display import visits
-from deadletters.groups.queries import counts, lookup, sources
-from deadletters.groups.queries.waits import GroupWait, count_waits
-from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED, Decision
+from deadletters.base.display import visits
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED, Decision
 from deadletters.models import Disposition, FailureGroup
+from deadletters.triage.groups.queries import counts, lookup, sources
+from deadletters.triage.groups.queries.waits import GroupWait, count_waits
 from queues.db import fetch_all
 
 MAX_GROUPS = 200

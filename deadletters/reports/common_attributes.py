@@ -13,13 +13,13 @@ from uuid import UUID
 
 from django.db.models import Q, QuerySet
 
-from deadletters.filters import LetterFilter
-from deadletters.letters.queries import listing
-from deadletters.letters.search import get_current_entries
+from deadletters.base.filters import LetterFilter
+from deadletters.contents.payloads.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
+from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
 from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.models.subjects import IS_AMONG_FIRST
-from deadletters.payloads.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
-from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.search import get_current_entries
 from queues.masking.text import mask_subject, mask_text
 
 SAMPLE_SIZE = 200

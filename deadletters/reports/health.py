@@ -12,7 +12,7 @@ from django.db import models
 from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.core.schedule import RECOVERY_SCHEDULE
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import Reception
 from deadletters.reports import progress
 from queues import periodic, schedule

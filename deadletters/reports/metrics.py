@@ -12,15 +12,15 @@ from django.db.models import Count
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from deadletters.base.filters import SOURCES, STATUSES
 from deadletters.connectors import Connector
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.filters import SOURCES, STATUSES
-from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, DeadLetter, Reception, RecoveryRun, RecoveryStatus, RunState
-from deadletters.operations.queries import perspectives
-from deadletters.operations.queries.depth import get_depth
 from deadletters.reports.health import Activity, Health
+from deadletters.triage.letters.queries.counts import count_by_source
+from deadletters.triage.queues.queries import perspectives
+from deadletters.triage.queues.queries.depth import get_depth
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 from queues.models import Destination, ServiceInstance

@@ -12,10 +12,8 @@ from typing import Any
 from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
 from deadletters.alerts.failures import ChannelFailure, list_failing_channels
-from deadletters.filters import CursorPage, SubjectFilter
-from deadletters.groups.queries import counts, sources, trends
-from deadletters.letters.queries.counts import count_by_source
-from deadletters.letters.queries.listing import COUNT_CAP
+from deadletters.base.filters import CursorPage, SubjectFilter
+from deadletters.contents.subjects import listing as subjects
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -29,7 +27,9 @@ from deadletters.models import (
 )
 from deadletters.recovery.queries import build_retries, runs
 from deadletters.reports.sources import get_sources
-from deadletters.subjects import listing as subjects
+from deadletters.triage.groups.queries import counts, sources, trends
+from deadletters.triage.letters.queries.counts import count_by_source
+from deadletters.triage.letters.queries.listing import COUNT_CAP
 from queues import heartbeat
 from queues.models import ServiceInstance
 

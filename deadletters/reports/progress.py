@@ -6,8 +6,8 @@ from django.db.models import Q
 from django.db.models.functions import Coalesce, Greatest, Now
 
 from deadletters.models import RecoveryRun
-from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery.dispatcher import IS_DUE
+from deadletters.triage.queues.queries.depth import get_depth
 from queues import periodic, polling
 from queues.core.sources import SHORT_NAMES
 from queues.models import ServiceInstance

@@ -16,10 +16,10 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import LetterFilter
 from deadletters.common.text import make_storable
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.filters import LetterFilter
 from deadletters.models import SavedView
 from queues.masking.text import mask_text
 

@@ -12,6 +12,7 @@ from django.utils.timesince import timeuntil
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from deadletters.base.display.sections import Section, load_section
 from deadletters.common.text import escape_controls
 from deadletters.connectors import Connector
 from deadletters.connectors.celery.task_queues import find_consumed
@@ -20,12 +21,11 @@ from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.display.sections import Section, load_section
-from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, RecoveryStatus, SourceToken
 from deadletters.reports.fleets import Fleet, describe_fleets
 from deadletters.reports.health import get_grace
 from deadletters.reports.logged_errors import LoggedErrors, list_logged_errors
+from deadletters.triage.letters.queries.counts import count_by_source
 from queues.masking.text import mask_and_truncate
 
 SILENT_AFTER = timedelta(minutes=5)

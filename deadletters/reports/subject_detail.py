@@ -13,13 +13,12 @@ from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
-from deadletters.core.labels import source_label
-from deadletters.errors.error_lines import mask_error_line
-from deadletters.filters import Cursor, CursorPage
-from deadletters.letters.queries.detail import get_stream_name
-from deadletters.letters.queries.listing import get_cursor
-from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
-from deadletters.letters.queries.timeline import Event, Timeline
+from deadletters.base.filters import Cursor, CursorPage
+from deadletters.base.labels import source_label
+from deadletters.contents.errors.error_lines import mask_error_line
+from deadletters.contents.payloads.letters import SMALL_BYTES, select_stored_size
+from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_errors
+from deadletters.contents.subjects.queries import count_by_subject, get_subject_key
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -31,9 +30,10 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
-from deadletters.payloads.letters import SMALL_BYTES, select_stored_size
-from deadletters.payloads.page_errors import ERROR_START, hide_in_letter_errors
-from deadletters.subjects.queries import count_by_subject, get_subject_key
+from deadletters.triage.letters.queries.detail import get_stream_name
+from deadletters.triage.letters.queries.listing import get_cursor
+from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
+from deadletters.triage.letters.queries.timeline import Event, Timeline
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages

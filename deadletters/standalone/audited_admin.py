@@ -19,8 +19,8 @@ from django_celery_beat import admin as beat_admin
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
 
 from deadletters.audit import log
+from deadletters.base.rights import describe_sources
 from deadletters.common.text import truncate
-from deadletters.core.rights import describe_sources
 from deadletters.models import SourceLimit
 from queues import periodic
 from queues.masking.documents import mask

@@ -22,8 +22,8 @@ from django.http import HttpResponse
 from django.utils.translation import gettext as _
 
 from deadletters.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
+from deadletters.base.requests import IS_AUTHENTICATED, WAS_QUEUED, WAS_REFUSED, read_client_address
 from deadletters.connectors.remote.batches import can_wait
-from deadletters.core.requests import IS_AUTHENTICATED, WAS_QUEUED, WAS_REFUSED, read_client_address
 from deadletters.standalone.fair_queue import FairQueue, Overloaded
 
 T = TypeVar("T")

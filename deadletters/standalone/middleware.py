@@ -5,7 +5,7 @@ from collections.abc import Callable
 from django.http import HttpRequest, HttpResponse
 from django.urls import resolve
 
-from deadletters.core.requests import IS_AUTHENTICATED
+from deadletters.base.requests import IS_AUTHENTICATED
 
 PATHS = [f"/api/v1/worker/{name}/" for name in ("heartbeats", "claims", "records")]
 

@@ -19,9 +19,10 @@ from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from deadletters.common.text import escape_controls
-from deadletters.conf import conf
-from deadletters.core.labels import (
+from deadletters.base.display import dates, links
+from deadletters.base.filters import SOURCES, STATUSES, reason_name
+from deadletters.base.filters.base import ListFilter
+from deadletters.base.labels import (
     display_name,
     format_time_unit,
     get_label,
@@ -30,15 +31,14 @@ from deadletters.core.labels import (
     letter_count,
     source_label,
 )
-from deadletters.display import dates, links
-from deadletters.errors.tracebacks import ChainedException, Relation, split_traceback
-from deadletters.filters import SOURCES, STATUSES, reason_name
-from deadletters.filters.base import ListFilter
-from deadletters.letters.actions import BULK_ACTIONS, Action
-from deadletters.letters.descriptions import described, group_title
+from deadletters.common.text import escape_controls
+from deadletters.conf import conf
+from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
 from deadletters.models.groups import UNTIL_UNMUTED
-from deadletters.operations.queries.usage import list_shown_queues
+from deadletters.triage.letters.actions import BULK_ACTIONS, Action
+from deadletters.triage.letters.descriptions import described, group_title
+from deadletters.triage.queues.queries.usage import list_shown_queues
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 

@@ -12,11 +12,11 @@ from pygments.lexers.data import JsonLexer
 from pygments.lexers.python import PythonLexer
 from pygments.token import Comment, Name, Number, Text
 
+from deadletters.base.display import links
 from deadletters.conf import conf
-from deadletters.display import links
-from deadletters.errors.tracebacks import parse_application_frame
+from deadletters.contents.errors.tracebacks import parse_application_frame
+from deadletters.contents.payloads import json_display
 from deadletters.models import DeadLetter
-from deadletters.payloads import json_display
 from queues.masking.documents import MaskedJSON
 
 register = template.Library()

@@ -5,9 +5,9 @@ from math import ceil
 
 from django import template
 
-from deadletters.filters import LetterFilter
-from deadletters.groups.queries.group_rows import GroupRow
+from deadletters.base.filters import LetterFilter
 from deadletters.reports.common_attributes import CommonAttribute
+from deadletters.triage.groups.queries.group_rows import GroupRow
 
 register = template.Library()
 

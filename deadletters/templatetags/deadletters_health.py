@@ -6,10 +6,10 @@ from django import template
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
-from deadletters.core import permissions
-from deadletters.display.sections import Section, load_section
-from deadletters.groups.refingerprint import has_ungrouped_letters
+from deadletters.base import permissions
+from deadletters.base.display.sections import Section, load_section
 from deadletters.reports.health import Activity, Health
+from deadletters.triage.groups.refingerprint import has_ungrouped_letters
 
 register = template.Library()
 

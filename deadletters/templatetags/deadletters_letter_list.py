@@ -13,13 +13,13 @@ from django.urls import reverse
 from django.utils.html import escape
 from django.utils.translation import gettext as _
 
-from deadletters.core.labels import display_name, letter_count, source_label
-from deadletters.filters import LetterFilter
-from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, get_buttons
-from deadletters.letters.queries.counts import LetterCount
-from deadletters.letters.queries.rows import LetterRow
+from deadletters.base.filters import LetterFilter
+from deadletters.base.labels import display_name, letter_count, source_label
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.templatetags.deadletters import failure_label, relative_time, subject_link, without_module
+from deadletters.triage.letters.actions import ACTIONS, TRIAGE_COLUMNS, get_buttons
+from deadletters.triage.letters.queries.counts import LetterCount
+from deadletters.triage.letters.queries.rows import LetterRow
 from deadletters.web.common.http import get_list_url
 
 register = template.Library()

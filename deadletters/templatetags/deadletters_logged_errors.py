@@ -6,8 +6,8 @@ from typing import Any
 
 from django import template
 
+from deadletters.base.display.sections import load_section
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.display.sections import load_section
 from deadletters.models import DeadLetter
 from deadletters.reports.logged_errors import list_logged_errors
 

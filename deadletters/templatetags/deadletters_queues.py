@@ -8,8 +8,8 @@ from django import template
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from deadletters.operations.queries.depth import COUNT_CAP, Depth
 from deadletters.templatetags.deadletters import format_age
+from deadletters.triage.queues.queries.depth import COUNT_CAP, Depth
 from queues.core.sources import ALL_STREAMS
 from queues.models import PauseKind, Source, SourcePause
 from queues.perspectives.status import State

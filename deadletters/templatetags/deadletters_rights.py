@@ -5,11 +5,11 @@ from typing import Any
 
 from django import template
 
-from deadletters.core import rights
-from deadletters.filters import STATUSES, LetterFilter
-from deadletters.groups.queries.group_rows import GroupRow
-from deadletters.operations.pauses import get_affected_sources
+from deadletters.base import rights
+from deadletters.base.filters import STATUSES, LetterFilter
 from deadletters.reports.backlog import BacklogRow
+from deadletters.triage.groups.queries.group_rows import GroupRow
+from deadletters.triage.queues.pauses import get_affected_sources
 
 register = template.Library()
 register.filter("affected_sources", get_affected_sources)

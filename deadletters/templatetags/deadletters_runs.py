@@ -7,14 +7,14 @@ from typing import Any
 from django import template
 from django.utils.translation import gettext as _
 
+from deadletters.base.filters.selection import get_scope_fingerprint
+from deadletters.base.labels import MAX_NAME
 from deadletters.common.text import escape_controls, truncate
-from deadletters.core.labels import MAX_NAME
-from deadletters.filters.selection import get_scope_fingerprint
-from deadletters.letters.descriptions import group_title
 from deadletters.models import FailureGroup, ItemState, RecoveryRun
 from deadletters.recovery import probes, progress
 from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import masked, shorten
+from deadletters.triage.letters.descriptions import group_title
 
 register = template.Library()
 register.filter(describe_scope)

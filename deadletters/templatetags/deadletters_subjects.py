@@ -4,8 +4,8 @@ import re
 
 from django import template
 
-from deadletters.core.labels import display_name
-from deadletters.filters.fields import MAX_NAME
+from deadletters.base.filters.fields import MAX_NAME
+from deadletters.base.labels import display_name
 from queues.masking.text import mask_text
 
 register = template.Library()

@@ -11,11 +11,11 @@ from django.views.decorators.http import require_safe
 
 from deadletters.audit import queries
 from deadletters.audit.descriptions import get_action_label
-from deadletters.core import permissions
-from deadletters.display.sections import load_section
-from deadletters.filters import AuditFilter
-from deadletters.filters.base import FilterForm
-from deadletters.groups.queries.filter_objects import get_filter_objects
+from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
+from deadletters.base.filters import AuditFilter
+from deadletters.base.filters.base import FilterForm
+from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.web.common.decorators import require_permission
 
 

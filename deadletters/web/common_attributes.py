@@ -6,12 +6,12 @@ from django.shortcuts import render
 from django.utils import timezone
 from django.views.decorators.http import require_safe
 
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.display.sections import load_section
-from deadletters.filters import LetterFilter
-from deadletters.groups.queries.filter_objects import get_filter_objects
+from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import LetterFilter
 from deadletters.reports.common_attributes import get_report
+from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment

@@ -9,13 +9,14 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.filters import AffectedFilter, AuditFilter
-from deadletters.letters.queries.sources import check_source
+from deadletters.base import permissions
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import AffectedFilter, AuditFilter
 from deadletters.models import DeadLetter
-from deadletters.reports import affected, export_audit, export_letters
-from deadletters.reports.export_formats import ExportFormat
+from deadletters.reports import affected
+from deadletters.reports.exports import audit, letters
+from deadletters.reports.exports.formats import ExportFormat
+from deadletters.triage.letters.queries.sources import check_source
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
 from deadletters.web.common.params import allow_params
@@ -33,7 +34,7 @@ def letter_list(request: HttpRequest, extension: str) -> HttpResponseBase:
     """Stream the matching letters as CSV or JSON Lines. An invalid filter gives status 400."""
     now = timezone.now()
     try:
-        export = export_letters.export_letters(
+        export = letters.export_letters(
             filters=parse_filters(request.GET), file_format=ExportFormat(extension), user=request.user, now=now
         )
     except ValidationError as exc:
@@ -48,7 +49,7 @@ def audit_log(request: HttpRequest, extension: str) -> HttpResponseBase:
     """Stream the matching audit entries as CSV or JSON Lines. An invalid filter gives status 400."""
     now = timezone.now()
     try:
-        export = export_audit.export_actions(
+        export = audit.export_actions(
             filters=AuditFilter.parse(request.GET), file_format=ExportFormat(extension), user=request.user, now=now
         )
     except ValidationError as exc:
@@ -79,7 +80,7 @@ def affected_subjects(request: HttpRequest) -> HttpResponseBase:
 def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     """Download one letter as masked JSON."""
     try:
-        text = export_letters.export_letter(dead_letter_id=dead_letter_id, user=request.user)
+        text = letters.export_letter(dead_letter_id=dead_letter_id, user=request.user)
     except DeadLetter.DoesNotExist:
         return HttpResponse(_("Dead letter not found."), status=404, content_type=PLAIN_TEXT)
     return _as_attachment(HttpResponse(text, content_type="application/json"), f"dead-letter-{dead_letter_id}.json")
@@ -93,7 +94,7 @@ def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     form = DownloadForm(request.POST)
     if not form.is_valid():
         return render_letter(request, dead_letter, status=form.status_code, download_form=form)
-    stored = export_letters.export_payload(dead_letter_id=dead_letter.pk, user=request.user, **form.cleaned_data)
+    stored = letters.export_payload(dead_letter_id=dead_letter.pk, user=request.user, **form.cleaned_data)
     # Bytes stored as received can be anything. Only a payload rendered by PostgreSQL is known to be JSON.
     content_type, extension = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
     response = StreamingHttpResponse(stream_with_timeout(stored.iter_bytes()), content_type=content_type)

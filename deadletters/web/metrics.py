@@ -9,9 +9,9 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
+from deadletters.base import permissions
+from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
-from deadletters.core import permissions
-from deadletters.core.timeouts import statement_timeout
 from deadletters.reports.metrics import DatabaseCollector
 
 

@@ -11,18 +11,18 @@ from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_safe
 
 from deadletters.audit.queries import get_actions_by_others
-from deadletters.core import permissions
-from deadletters.core.rights import get_allowed_sources
-from deadletters.display import visits
-from deadletters.display.sections import load_section
-from deadletters.groups.queries import trends
-from deadletters.letters.queries.sources import list_sources
+from deadletters.base import permissions
+from deadletters.base.display import visits
+from deadletters.base.display.sections import load_section
+from deadletters.base.rights import get_allowed_sources
 from deadletters.models import DeadLetter
-from deadletters.operations.queries import depth, pauses, perspectives
-from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import backlog
 from deadletters.reports import overview as queries
 from deadletters.reports.setup import get_setup
+from deadletters.triage.groups.queries import trends
+from deadletters.triage.letters.queries.sources import list_sources
+from deadletters.triage.queues.queries import depth, pauses, perspectives
+from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of

@@ -9,14 +9,14 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_safe
 
+from deadletters.base import permissions
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import LetterFilter, SubjectFilter
+from deadletters.base.filters.fields import MAX_TEXT
 from deadletters.connectors.importing.matching import get_source_id
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.filters import LetterFilter, SubjectFilter
-from deadletters.filters.fields import MAX_TEXT
-from deadletters.letters.queries import listing
+from deadletters.contents.subjects import listing as subject_listing
 from deadletters.reports import affected
-from deadletters.subjects import listing as subject_listing
+from deadletters.triage.letters.queries import listing
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url

@@ -18,16 +18,16 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.debug import sensitive_variables
 from django.views.decorators.http import require_POST, require_safe
 
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange
+from deadletters.base.fields import ReasonField
+from deadletters.base.rights import get_allowed_sources
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.conf import conf
 from deadletters.connectors.remote import services
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange
-from deadletters.core.fields import ReasonField
-from deadletters.core.rights import get_allowed_sources
-from deadletters.letters.services.bulk import revoke_and_hold
 from deadletters.models import RemoteSource
 from deadletters.reports.sources import get_sources
+from deadletters.triage.letters.services.bulk import revoke_and_hold
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import ActionForm

@@ -24,26 +24,26 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 from django_htmx.http import push_url
 
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.core.fields import ReasonField
-from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
-from deadletters.display.sections import Section, load_section
+from deadletters.base import permissions
+from deadletters.base.display.sections import Section, load_section
+from deadletters.base.exceptions import error_message
+from deadletters.base.fields import ReasonField
+from deadletters.base.filters import AffectedFilter, Cursor, LetterFilter, SubjectFilter
+from deadletters.base.rights import explain_selection_refusal, get_allowed_sources
+from deadletters.contents.subjects import fields as subject_fields
+from deadletters.contents.subjects import listing as subjects
+from deadletters.contents.subjects import scan
+from deadletters.contents.subjects.queries import get_subject_key, select_subject_letters
+from deadletters.contents.subjects.rules import load_rules
 from deadletters.erasure import services as erasure
-from deadletters.filters import AffectedFilter, Cursor, LetterFilter, SubjectFilter
-from deadletters.groups.queries.filter_objects import get_filter_objects
-from deadletters.letters import services
-from deadletters.letters.queries import counts
-from deadletters.letters.queries.detail import get_notes
-from deadletters.letters.queries.notes import get_related_notes
-from deadletters.letters.queries.sources import check_source
 from deadletters.models import RecoveryStatus
 from deadletters.reports import affected, subject_detail
-from deadletters.subjects import fields as subject_fields
-from deadletters.subjects import listing as subjects
-from deadletters.subjects import scan
-from deadletters.subjects.queries import get_subject_key, select_subject_letters
-from deadletters.subjects.rules import load_rules
+from deadletters.triage.groups.queries.filter_objects import get_filter_objects
+from deadletters.triage.letters import services
+from deadletters.triage.letters.queries import counts
+from deadletters.triage.letters.queries.detail import get_notes
+from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.queries.sources import check_source
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request

@@ -15,7 +15,7 @@ PAGE_SIZE = 100
 
 
 def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
-    """Append an event. Return the result code and version documented in `sql/events.sql`."""
+    """Append an event. Return the result code and version documented in `events.sql`."""
     params = [
         row.message_id,
         row.stream_id,

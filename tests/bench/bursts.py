@@ -12,15 +12,15 @@ from django.core.management import call_command
 from django.test import override_settings
 
 from deadletters.audit.log import Actor
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.groups import rollup
-from deadletters.letters import search
-from deadletters.letters.services.retention import delete_expired
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.models import DeadLetter, RecoveryStatus, RunKind
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import MAX_IN_FLIGHT, Plan
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters import search
+from deadletters.triage.letters.services.retention import delete_expired
 from queues import NewMessage, send_many
 from queues.drainer import drain
 from queues.drainer.threads import close_threads

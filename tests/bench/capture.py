@@ -17,13 +17,13 @@ from statistics import median
 from celery import current_app
 from django.contrib.auth.models import User
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.letters import services as letter_services
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RemoteSource, RunState, SourceWorker
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
+from deadletters.triage.letters import services as letter_services
 from tests.bench import service, tasks, work
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.inbox import get_peak_memory, wait_until_ready

@@ -10,8 +10,8 @@ from statistics import median, quantiles
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan

@@ -20,8 +20,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.api.tokens import create_token
-from deadletters.filters.pagination import Cursor
-from deadletters.letters.search import update_index
+from deadletters.base.filters.pagination import Cursor
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -34,6 +33,7 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.search import OUTDATED
+from deadletters.triage.letters.search import update_index
 from queues.db import fetch_all
 from tests.bench import peers
 from tests.bench.harness import Bench, Sample, execute, timed

@@ -37,12 +37,12 @@ def celery_preview(bench: Bench) -> None:
     from django.contrib.auth.models import User
     from django.core.management import call_command
 
-    from deadletters.filters import LetterFilter
-    from deadletters.filters.selection import Matching
-    from deadletters.groups.refingerprint import update_groups
+    from deadletters.base.filters import LetterFilter
+    from deadletters.base.filters.selection import Matching
     from deadletters.recovery import preview, services
     from deadletters.recovery.dispatcher import dispatch_runs
     from deadletters.recovery.queries.runs import count_waiting
+    from deadletters.triage.groups.refingerprint import update_groups
     from tests.support.protocol import RemoteWorker, failure
 
     call_command("flush", interactive=False, verbosity=0)

@@ -6,8 +6,8 @@ from uuid import UUID
 from django.db import transaction
 
 from deadletters.audit.log import Actor
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.models import ItemState, RecoveryItem, RecoveryStatus, RunKind
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_run, dispatch_runs

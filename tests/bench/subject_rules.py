@@ -12,10 +12,10 @@ from django.core.management import call_command
 from django.db import connection
 
 from deadletters import tasks
-from deadletters.letters import search
+from deadletters.contents.subjects import scan
+from deadletters.contents.subjects.rules import load_rules
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus, SubjectRule
-from deadletters.subjects import scan
-from deadletters.subjects.rules import load_rules
+from deadletters.triage.letters import search
 from queues.conf import conf
 from queues.tasks import tick
 from tests.bench.harness import Bench, Sample, execute, timed

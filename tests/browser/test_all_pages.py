@@ -8,9 +8,9 @@ from django.urls import reverse
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from deadletters.groups import rollup
-from deadletters.letters import search
 from deadletters.models import FailureGroup, Note
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters import search
 from queues.models import Destination, ServiceInstance, SourcePause, Stream
 from tests.support.access_table import ACCESS_RULES
 from tests.support.browser import PHONE, find_accessibility_problems, find_overflow, sign_in

@@ -3,8 +3,8 @@
 import pytest
 from playwright.sync_api import expect
 
-from deadletters.letters import search
 from deadletters.models import FailureGroup
+from deadletters.triage.letters import search
 from tests.support.browser import sign_in
 from tests.support.grouping import add_letter, create_group
 

@@ -8,11 +8,11 @@ from django.core.management import CommandError, call_command
 from django.db import DatabaseError, IntegrityError, connection, transaction
 from django.db.migrations.recorder import MigrationRecorder
 
-import deadletters.sql
+import deadletters.lifecycle.sql
 import queues.sql
 from deadletters.audit.log import Actor, record
+from deadletters.lifecycle.sql import SNAPSHOT_COLUMNS
 from deadletters.models import OperatorAction
-from deadletters.sql import SNAPSHOT_COLUMNS
 from queues.core.sources import Queue
 from queues.sql import WORK_TABLES
 from tests.support.claims import claim_messages
@@ -20,7 +20,7 @@ from tests.support.factories import create_letter
 from tests.support.protocol import RemoteWorker
 
 ROOT = Path(__file__).parents[2]
-SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
+SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/lifecycle/sql/*/*.sql")))
 OTHER_APPS = "^((auth|django|deadletters_demo|knox|account|mfa|socialaccount)_|unique_(primary_email|authenticator))"
 """Matches the database objects of Django, django-allauth, django-rest-knox and the demo."""
 
@@ -31,7 +31,7 @@ def fetch_all(statement, *arguments):
         return cursor.fetchall()
 
 
-@pytest.mark.parametrize("package", [queues.sql, deadletters.sql], ids=lambda package: package.__name__)
+@pytest.mark.parametrize("package", [queues.sql, deadletters.lifecycle.sql], ids=lambda package: package.__name__)
 def test_every_sql_file_is_installed(package):
     assert sorted(package.FILES) == sorted(path.name for path in package.SQL_DIR.glob("*.sql"))
 

@@ -14,7 +14,8 @@ from django_celery_beat.models import CrontabSchedule, IntervalSchedule, Periodi
 from django_celery_beat.schedulers import ModelEntry
 
 from deadletters import tasks
-from deadletters.core.wakeups import wake_scheduler
+from deadletters.base.wakeups import wake_scheduler
+from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
 from deadletters.models import (
     ConnectorState,
     DeadLetter,
@@ -26,7 +27,6 @@ from deadletters.models import (
     RecoveryPolicy,
     RecoveryRun,
 )
-from deadletters.policies.defaults import DEFAULT_POLICIES
 from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
 from queues import periodic

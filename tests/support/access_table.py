@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from deadletters.core import permissions
-from deadletters.letters.actions import TRIAGE_PERMISSIONS
+from deadletters.base import permissions
+from deadletters.triage.letters.actions import TRIAGE_PERMISSIONS
 
 Kind = Literal["page", "fragment", "file", "action"]
 """A fragment is requested by htmx. A normal request for it leads to the full page."""

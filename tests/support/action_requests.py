@@ -5,9 +5,8 @@
 
 from uuid import uuid4
 
+from deadletters.base.digests import get_digest, get_sort_salt
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.core.digests import get_digest, get_sort_salt
-from deadletters.groups import rollup
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -17,6 +16,7 @@ from deadletters.models import (
     SavedView,
     SourceToken,
 )
+from deadletters.triage.groups import rollup
 from queues.models import Destination, Perspective, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import get_form_data, select_one

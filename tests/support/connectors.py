@@ -8,16 +8,16 @@ from uuid import uuid4
 
 from django.db.models.functions import Now
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ImportedMessage, Redelivery
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.letters import services
 from deadletters.models import DeadLetter, SourceWorker
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.letters import services
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.runs import SINGLE_BATCH, start_run

@@ -3,7 +3,7 @@
 from typing import Any
 
 from deadletters.common.failures.failure import attribution
-from deadletters.errors.fingerprints import Fingerprint, compute_fingerprint
+from deadletters.contents.errors.fingerprints import Fingerprint, compute_fingerprint
 
 HEADER = "Traceback (most recent call last):"
 DRAINER_FRAME = "/srv/v/lib/python3.11/site-packages/queues/drainer/execute.py:call"

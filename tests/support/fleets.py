@@ -11,14 +11,14 @@ from django.test import Client
 from django.utils import timezone
 
 from deadletters.alerts.conditions import find_silent_connectors
+from deadletters.base.filters.selection import Letters
 from deadletters.connectors.celery.workers import delete_old_workers
-from deadletters.filters.selection import Letters
-from deadletters.groups.refingerprint import update_groups
-from deadletters.letters.services import recover
 from deadletters.models import AlertRule, FailureGroup, SourceWorker
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.letters.services import recover
 from tests.support.protocol import RemoteWorker
 from tests.support.urls import get_url
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from deadletters.lifecycle import HOLD_REASONS, TRANSITIONS, WARNING_RULES, Decision, WarningRule
+from deadletters.lifecycle.rules import HOLD_REASONS, TRANSITIONS, WARNING_RULES, Decision, WarningRule
 from deadletters.models import RecoveryStatus
 
 PAGE = Path(__file__).parents[2] / "docs/reference/lifecycle.md"

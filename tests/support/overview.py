@@ -6,7 +6,7 @@ from django.conf import settings
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.display import visits
+from deadletters.base.display import visits
 from tests.support.html import HTMX
 
 OVERVIEW = "/"

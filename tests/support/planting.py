@@ -19,7 +19,7 @@ from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.connectors import ImportedMessage
 from deadletters.connectors.importing.jsonlines import read_batches
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import append_event, attribute, detail, handles, projects, publish, send
 from queues.core.payloads import PayloadLimits

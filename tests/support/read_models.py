@@ -6,7 +6,7 @@ from functools import partial
 
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
-from deadletters.operations.subscriptions import retire_subscription
+from deadletters.triage.queues.subscriptions import retire_subscription
 from queues import Terminal, append_event, projects, rename_type
 from queues.core.registry import registry
 from queues.db import execute, fetch_all

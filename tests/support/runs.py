@@ -5,8 +5,8 @@ from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching, Scope
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching, Scope
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs

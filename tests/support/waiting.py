@@ -5,10 +5,10 @@ from typing import Any
 
 from django.db.models import F
 
-from deadletters.groups.refingerprint import update_groups
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
+from deadletters.triage.groups.refingerprint import update_groups
 from queues.core.outcomes import Cause
 from queues.core.sources import INBOX, SOURCES
 from queues.store.controls import database_now

@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from deadletters.client.messaging.messages import is_task
-from deadletters.payloads import compression
+from deadletters.contents.payloads import compression
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
 OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")

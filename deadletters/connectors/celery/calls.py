@@ -15,8 +15,8 @@ from django.db import transaction
 from deadletters.client.messaging.messages import ARGUMENT_HEADERS, CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.connectors.celery.task_messages import TaskMessage, read_task
+from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
 from deadletters.models import DeadLetter
-from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
 
 # Any other header belongs to the application, and may change what the task does.
 _IGNORED_HEADERS = (

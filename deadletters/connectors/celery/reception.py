@@ -15,9 +15,9 @@ from django.db import Error, connection, transaction
 from django.db.models import F, Max
 from django.db.models.functions import Now
 
+from deadletters.base.timeouts import statement_timeout
 from deadletters.connectors.celery.reachability import find_problems
 from deadletters.connectors.remote.pace import choose_heartbeat_delay
-from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Reception, RemoteSource, SourceWorker, TaskDelivery
 from deadletters.models.reception import DATABASE
 from queues.logs import get_logger

@@ -14,6 +14,7 @@ from django.db import transaction
 from django.db.models import Count, Exists, F, OuterRef, Q, Sum
 from django.db.models.functions import Length, Now
 
+from deadletters.base.timeouts import statement_timeout
 from deadletters.connectors.base import SourceKind
 from deadletters.connectors.celery import reception
 from deadletters.connectors.celery.reception import CHECK_INTERVAL, MAX_DELAY, MAX_OUTAGE
@@ -21,8 +22,7 @@ from deadletters.connectors.importing.deaths import get_key
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import RunningTask, build_batch, parse_record
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core.timeouts import statement_timeout
-from deadletters.core.transitions import hold_restored
+from deadletters.lifecycle.transitions import hold_restored
 from deadletters.models import DeadLetter, SourceToken, SourceWorker, TaskDelivery
 from deadletters.models.connectors import SUCCESS_LIFETIME
 from deadletters.models.reception import HEARD_UNTIL

@@ -12,7 +12,7 @@ from deadletters.client.messaging.messages import JSON_TYPE, MSGPACK_TYPE, ORIGI
 from deadletters.common.json_view import OMITTED
 from deadletters.common.text import excerpt
 from deadletters.connectors.celery.broker_tasks import OPAQUE_TYPES, decompress
-from deadletters.payloads import decoders
+from deadletters.contents.payloads import decoders
 from queues.core.exceptions import PayloadUnreadable
 
 MAX_LINKED_TASKS = 50

@@ -15,6 +15,7 @@ from django.db.models import F, Max, Window
 from django.db.models.functions import RowNumber
 
 from deadletters.audit import log
+from deadletters.base import wakeups
 from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import (
     LOST_DELIVERIES,
@@ -27,9 +28,9 @@ from deadletters.connectors.importing.deaths import LOGGED_PROBLEM
 from deadletters.connectors.importing.matching import get_fallback_id
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
-from deadletters.core import wakeups
-from deadletters.core.transitions import apply_event, cancel_recoveries
-from deadletters.lifecycle import RECOVERING, Event
+from deadletters.lifecycle.policies.decisions import apply_policies
+from deadletters.lifecycle.rules import RECOVERING, Event
+from deadletters.lifecycle.transitions import apply_event, cancel_recoveries
 from deadletters.models import (
     DeadLetter,
     ItemState,
@@ -40,7 +41,6 @@ from deadletters.models import (
     TaskDelivery,
 )
 from deadletters.models.run_reasons import ItemReason
-from deadletters.policies.decisions import apply_policies
 from queues.store.controls import database_now
 
 SUCCESS_WARNING = LetterWarning(

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import IO
 
+from deadletters.base.lines import UnreadableFile, read_lines
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, SourceKind
 from deadletters.connectors.importing.records import MESSAGE_FIELDS, read_fields, read_message
-from deadletters.core.lines import UnreadableFile, read_lines
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.outcomes import FailureReason

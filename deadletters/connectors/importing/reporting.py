@@ -9,14 +9,14 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.exceptions import field_error
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import ImportedMessage
 from deadletters.connectors.importing.storage import ImportOutcome, StoredMessage, store_messages
 from deadletters.connectors.receipts import confirm_recovery, find_tokens, is_intended_consumer
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.webhook import WebhookConnector
-from deadletters.core import permissions
-from deadletters.core.exceptions import field_error
 from deadletters.models import DeadLetter
 
 

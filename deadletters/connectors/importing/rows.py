@@ -1,4 +1,4 @@
-"""Build the rows that `deadletters_import` and `deadletters_pair_sightings` store. See `sql/connectors.sql`."""
+"""Build the rows that `deadletters_import` and `deadletters_pair_sightings` store. See `connectors.sql`."""
 
 import json
 from collections.abc import Callable
@@ -32,12 +32,12 @@ from deadletters.connectors.importing.matching import (
 from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.sightings import Side, Sightings
 from deadletters.connectors.receipts import IssuedToken
-from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
-from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
+from deadletters.contents.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
+from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
+from deadletters.contents.payloads.letters import mask_column
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.contents.payloads.secrets import load_letter_secrets
 from deadletters.models import Erasure
-from deadletters.payloads.letters import mask_column
-from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
-from deadletters.payloads.secrets import load_letter_secrets
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause

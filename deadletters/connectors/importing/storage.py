@@ -12,6 +12,7 @@ from django.db import transaction
 from django.db.models import Q
 from django.db.models.fields.json import KT
 
+from deadletters.base import wakeups
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind, Success
@@ -27,9 +28,8 @@ from deadletters.connectors.importing.matching import (
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.receipts import find_tokens
-from deadletters.core import wakeups
+from deadletters.contents.subjects import erased, holds, scan
 from deadletters.models import DeadLetter, MessageSuccess
-from deadletters.subjects import erased, holds, scan
 from queues import hooks
 from queues.db import execute, fetch_all, fetch_value, uuid_array
 

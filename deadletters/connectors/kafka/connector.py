@@ -10,6 +10,7 @@ from hashlib import sha256
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from deadletters.base.digests import get_digest
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
@@ -32,7 +33,6 @@ from deadletters.connectors.kafka.headers import (
 )
 from deadletters.connectors.kafka.reader import Reader
 from deadletters.connectors.receipts import find_tokens
-from deadletters.core.digests import get_digest
 from queues.core.outcomes import Terminal
 from queues.transports import kafka
 

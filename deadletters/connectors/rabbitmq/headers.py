@@ -10,7 +10,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.frameworks import Report, read_report, spring
 from deadletters.connectors.frameworks.reports import get_text, parse_time
-from deadletters.errors.fingerprints import CUSTOM_KEY
+from deadletters.contents.errors.fingerprints import CUSTOM_KEY
 
 _REASONS = {
     "rejected": "A consumer rejected the message",

@@ -9,6 +9,7 @@ from typing import Any
 
 from django.db import OperationalError
 
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
 from deadletters.connectors.base import ImportedMessage, Receipt, Refusal, Retry, Success
@@ -20,7 +21,6 @@ from deadletters.connectors.remote import admission, claims
 from deadletters.connectors.remote.admission import SourceBusy
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.remote.group_commit import GroupCommitter
-from deadletters.core.timeouts import is_timeout, statement_timeout
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.json_text import RawJSON

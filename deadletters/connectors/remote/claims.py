@@ -1,4 +1,4 @@
-"""Lease recoveries to the workers of a remote source, and record what became of them. See `sql/remote.sql`.
+"""Lease recoveries to the workers of a remote source, and record what became of them. See `remote.sql`.
 
 A recovery is an outbox row, so timeouts, pauses and the delivery log apply to it as to any other. A worker takes the
 place of the drainer. The functions run in the caller's transaction, and lock letters before messages.

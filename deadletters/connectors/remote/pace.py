@@ -1,4 +1,4 @@
-"""Decide how often the workers of a remote source claim, and how long a silence can be. See `sql/pollers.sql`.
+"""Decide how often the workers of a remote source claim, and how long a silence can be. See `pollers.sql`.
 
 A few workers poll. The others claim only when the response to a heartbeat tells them to.
 """

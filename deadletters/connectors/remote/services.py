@@ -15,11 +15,11 @@ from django.utils.translation import gettext as _
 from django.views.decorators.debug import sensitive_variables
 
 from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.connectors.registry import find_name_problem, get_connectors
 from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.models import (
     ConnectorState,
     Reception,

@@ -24,7 +24,7 @@ from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.frameworks import Report, aws
 from deadletters.connectors.sqs import envelopes
-from deadletters.errors.fingerprints import CUSTOM_KEY
+from deadletters.contents.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal

@@ -9,8 +9,8 @@ from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, Validat
 from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
-from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
-from deadletters.core.rights import SourceDenied
+from deadletters.base.exceptions import DeadLettersError, StaleChange, error_message
+from deadletters.base.rights import SourceDenied
 from deadletters.management.subcommands import (
     edit,
     erase,

@@ -13,13 +13,13 @@ from django.db import transaction
 from tqdm import tqdm
 
 from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.rights import get_allowed_sources
 from deadletters.connectors import Connector, ConnectorError
 from deadletters.connectors.importing import importer, jsonlines
 from deadletters.connectors.importing.salvage import store_or_salvage
 from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.connectors.registry import get_connector, get_connectors
-from deadletters.core import permissions
-from deadletters.core.rights import get_allowed_sources
 from deadletters.management.subcommands.base import (
     FAILURE,
     SUCCESS,
@@ -29,7 +29,7 @@ from deadletters.management.subcommands.base import (
     parse_non_empty,
 )
 from deadletters.management.subcommands.show import format_tree
-from deadletters.reports.export_letters import show_letter
+from deadletters.reports.exports.letters import show_letter
 
 DRY_RUN_MESSAGES = 5
 DRY_RUN_FIELDS = ("type", "destination", "error", "warnings", "subjects", "metadata", "payload", "payload_hidden")

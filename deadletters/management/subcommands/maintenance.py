@@ -5,12 +5,12 @@ from typing import Any
 
 from deadletters.alerts import channels, services
 from deadletters.audit import log
-from deadletters.core import permissions
-from deadletters.groups.recount import recount
-from deadletters.letters import search
+from deadletters.base import permissions
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import add_comment_option
 from deadletters.recovery import restores
+from deadletters.triage.groups.recount import recount
+from deadletters.triage.letters import search
 from queues import periodic
 
 

@@ -4,7 +4,7 @@ from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from typing import TypeVar
 from uuid import UUID
 
-from deadletters.filters import LetterFilter, ListFilter
+from deadletters.base.filters import LetterFilter, ListFilter
 from deadletters.management.subcommands.base import UsageError, parse_non_empty
 from deadletters.recovery.plan import Duplicates, Plan
 

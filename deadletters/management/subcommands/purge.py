@@ -6,11 +6,9 @@ from typing import Any
 from django.template.defaultfilters import pluralize
 
 from deadletters.audit.log import authorize_ignoring_limits, authorize_selection
-from deadletters.core import permissions
-from deadletters.core.rights import describe_sources, get_allowed_sources
-from deadletters.filters.fields import TimeField
-from deadletters.letters.queries import listing
-from deadletters.letters.services.purge import MAX_PURGED, PurgeResult, purge_letters, purge_selection, select_for_purge
+from deadletters.base import permissions
+from deadletters.base.filters.fields import TimeField
+from deadletters.base.rights import describe_sources, get_allowed_sources
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     add_comment_option,
@@ -18,6 +16,14 @@ from deadletters.management.subcommands.options import (
     get_selection_filter,
 )
 from deadletters.models import DeadLetter
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.services.purge import (
+    MAX_PURGED,
+    PurgeResult,
+    purge_letters,
+    purge_selection,
+    select_for_purge,
+)
 
 COUNT_CAP = 1_000_000
 """Maximum number of letters counted for the confirmation prompt."""

@@ -10,14 +10,11 @@ from django.db import transaction
 from django.template.defaultfilters import pluralize
 
 from deadletters.audit.log import authorize_ignoring_limits, authorize_letter
+from deadletters.base import permissions
+from deadletters.base.filters.selection import Letters, Matching, Scope
+from deadletters.base.rights import SourceDenied, explain_refusal
 from deadletters.connectors import destinations
-from deadletters.core import permissions
-from deadletters.core.rights import SourceDenied, explain_refusal
-from deadletters.filters.selection import Letters, Matching, Scope
-from deadletters.letters.actions import ACTIONS
-from deadletters.letters.services import recover
-from deadletters.letters.services.edit import get_draft
-from deadletters.letters.tasks import CallChoice
+from deadletters.contents.payloads.patches import Patch
 from deadletters.management.subcommands.base import (
     FAILURE,
     SUCCESS,
@@ -40,12 +37,15 @@ from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
 from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.models.run_reasons import ItemReason
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.preview import build_preview, load_notes
 from deadletters.recovery.queries import runs
 from deadletters.recovery.queries.letter_waits import get_eta
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.services import recover
+from deadletters.triage.letters.services.edit import get_draft
+from deadletters.triage.letters.tasks import CallChoice
 from queues.masking.text import mask_text
 
 NOT_ACKNOWLEDGED = "Nothing was sent. Pass --acknowledge-warnings to recover letters that have warnings."

@@ -11,10 +11,10 @@ from django.core.management.base import CommandError
 from tqdm import tqdm
 
 from deadletters.audit.log import authorize
+from deadletters.base import permissions
 from deadletters.conf import conf
-from deadletters.core import permissions
-from deadletters.letters.services import retention
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
+from deadletters.triage.letters.services import retention
 
 
 def register(subparsers: Any) -> None:

@@ -3,10 +3,10 @@
 from typing import Any
 
 from deadletters.audit.log import authorize
-from deadletters.core import permissions
+from deadletters.base import permissions
 from deadletters.management.subcommands.base import SUCCESS, Context, UsageError, add_subcommand, parse_non_empty
 from deadletters.management.subcommands.options import add_comment_option
-from deadletters.operations import subscriptions
+from deadletters.triage.queues import subscriptions
 from queues.models import Perspective, Stage
 from queues.perspectives.subscriptions import find_perspective
 

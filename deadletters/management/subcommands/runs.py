@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from deadletters.audit.log import authorize
-from deadletters.core import permissions
-from deadletters.core.transitions import Cancellation
-from deadletters.filters import SIZES, CursorPage, ItemFilter, RunFilter
+from deadletters.base import permissions
+from deadletters.base.filters import SIZES, CursorPage, ItemFilter, RunFilter
+from deadletters.lifecycle.transitions import Cancellation
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     FilterT,
@@ -29,7 +29,7 @@ from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import Wait, get_wait
-from deadletters.reports.export_records import RUN, RUN_ITEM, RUN_STATUS
+from deadletters.reports.exports.records import RUN, RUN_ITEM, RUN_STATUS
 from queues.masking.text import mask_text
 
 MAX_ROWS = 1_000_000

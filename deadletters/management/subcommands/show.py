@@ -7,8 +7,7 @@ from uuid import UUID
 
 from django.utils import timezone
 
-from deadletters.filters import LetterFilter
-from deadletters.letters.queries import listing
+from deadletters.base.filters import LetterFilter
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     add_filter_options,
@@ -16,7 +15,8 @@ from deadletters.management.subcommands.options import (
     get_filter,
     get_limit,
 )
-from deadletters.reports import export_letters
+from deadletters.reports.exports import letters
+from deadletters.triage.letters.queries import listing
 from queues.core.json_text import RawJSON
 
 
@@ -36,7 +36,7 @@ def handle_list(context: Context) -> int:
     limit = get_limit(context.options)
     filters = get_filter(context.options, LetterFilter, after=context.options.after)
     skipped, cursor = {}, None
-    for page, rows in export_letters.list_letters(filters=filters, user=context.user, limit=limit, now=now):
+    for page, rows in letters.list_letters(filters=filters, user=context.user, limit=limit, now=now):
         skipped.update(page.skipped_messages)
         cursor = page.next
         for row in rows:
@@ -54,7 +54,7 @@ def handle_list(context: Context) -> int:
 
 
 def handle_show(context: Context) -> int:
-    letter = export_letters.show_letter(dead_letter_id=context.options.id, user=context.user)
+    letter = letters.show_letter(dead_letter_id=context.options.id, user=context.user)
     context.write_result(letter, "\n".join(format_tree(letter)))
     return SUCCESS
 

@@ -8,17 +8,17 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 
-from deadletters.core.rights import SourceDenied
-from deadletters.filters import DISPOSITIONS
-from deadletters.groups.services import change_group
-from deadletters.letters import services
-from deadletters.letters.actions import TRIAGE_ACTIONS
-from deadletters.letters.forms import GroupTriageForm, LetterTriageForm
+from deadletters.base.filters import DISPOSITIONS
+from deadletters.base.rights import SourceDenied
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
 from deadletters.management.subcommands.options import (
     add_comment_option,
 )
 from deadletters.models import DeadLetter
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
+from deadletters.triage.letters.actions import TRIAGE_ACTIONS
+from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm
 
 FIELDS = {**GroupTriageForm.base_fields, **LetterTriageForm.base_fields}
 FLAGS = {column: f"--{column.replace('_', '-')}" for column in FIELDS} | {

@@ -1,4 +1,4 @@
-"""Find the letters to retry on a new build, and summarise past build retries. See `sql/build_retries.sql`."""
+"""Find the letters to retry on a new build, and summarise past build retries. See `build_retries.sql`."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -8,8 +8,8 @@ from uuid import UUID
 from django.db.models import Count, QuerySet
 from django.db.models.expressions import RawSQL
 
-from deadletters.groups.queries.sources import get_builds
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
+from deadletters.triage.groups.queries.sources import get_builds
 from queues.db import fetch_all
 
 

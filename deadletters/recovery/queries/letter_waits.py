@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from deadletters.errors.error_lines import mask_error_line
-from deadletters.letters.queries.detail import get_secrets
-from deadletters.lifecycle import Decision
+from deadletters.contents.errors.error_lines import mask_error_line
+from deadletters.lifecycle.policies.waits import list_waits
+from deadletters.lifecycle.rules import Decision
 from deadletters.models import DeadLetter, RecoveryPolicy
-from deadletters.policies.waits import list_waits
 from deadletters.recovery.queries.runs import read_retry_errors
+from deadletters.triage.letters.queries.detail import get_secrets
 from queues.db import fetch_value
 
 _BY_POLICY = (

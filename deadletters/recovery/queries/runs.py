@@ -12,11 +12,10 @@ from django.core.exceptions import ValidationError
 from django.db.models import Count, Exists, F, OuterRef, Q
 from django.utils import timezone, translation
 
-from deadletters.errors.error_lines import mask_error_line
-from deadletters.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
-from deadletters.filters.selection import Matching, parse_scope
-from deadletters.groups.queries import lookup
-from deadletters.letters.queries import listing
+from deadletters.base.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
+from deadletters.base.filters.selection import Matching, parse_scope
+from deadletters.contents.errors.error_lines import mask_error_line
+from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -29,8 +28,9 @@ from deadletters.models import (
 )
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, format_reason
-from deadletters.payloads.page_errors import hide_in_letter_errors
 from deadletters.recovery.plan import Plan
+from deadletters.triage.groups.queries import lookup
+from deadletters.triage.letters.queries import listing
 from queues.db import fetch_all
 
 COUNT_CAP = 10_000

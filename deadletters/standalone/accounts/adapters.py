@@ -18,8 +18,8 @@ from django.http import HttpRequest
 from django.shortcuts import redirect
 
 from deadletters.audit.log import Actor, record_refusal
-from deadletters.core.requests import get_client_address
-from deadletters.display import visits
+from deadletters.base.display import visits
+from deadletters.base.requests import get_client_address
 from deadletters.standalone.accounts import sessions
 from queues.logs import get_logger
 

@@ -12,7 +12,7 @@ from django.dispatch import Signal, receiver
 from django.http import HttpRequest
 
 from deadletters.audit.log import Actor, record, record_refusal
-from deadletters.core.requests import get_client_address
+from deadletters.base.requests import get_client_address
 from deadletters.standalone.accounts import sessions
 from queues.logs import get_logger
 

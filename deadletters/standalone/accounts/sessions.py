@@ -18,8 +18,8 @@ from django.utils.translation import gettext as _
 from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.audit.log import attribute_to
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
-from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.standalone.accounts.models import FactorVersion
 from deadletters.web.common.errors import timed_out
 from deadletters.web.common.http import wants_fragment

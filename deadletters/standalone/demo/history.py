@@ -18,6 +18,8 @@ from django.db import transaction
 from django.db.models.functions import Now, TruncHour
 
 from deadletters.audit.log import Actor, record_many
+from deadletters.base.filters.letters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
 from deadletters.client.storage.deliveries import WORKER_DIED
@@ -29,11 +31,7 @@ from deadletters.connectors.base import Batch, ImportedMessage
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.registry import get_connectors
-from deadletters.errors.fingerprints import compute_fingerprint
-from deadletters.filters.letters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.groups.refingerprint import update_groups
-from deadletters.letters.search import update_index
+from deadletters.contents.errors.fingerprints import compute_fingerprint
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -59,6 +57,8 @@ from deadletters.standalone.demo.tasks import (
     refresh_exchange_rate,
 )
 from deadletters.standalone.environment import DEMO_QUEUE
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.letters.search import update_index
 from queues import attribution, send, testing
 from queues.conf import classifiers, conf
 from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error

@@ -8,9 +8,9 @@ from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
 from deadletters.audit.descriptions import FieldChange
-from deadletters.core import permissions
-from deadletters.core.fields import LocalDateTimeField, ReasonField
-from deadletters.display.sections import Section, SectionError
+from deadletters.base import permissions
+from deadletters.base.display.sections import Section, SectionError
+from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.models import RecoveryStatus
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import ActionForm, VersionedActionForm

@@ -7,20 +7,20 @@ from typing import NamedTuple
 from celery import current_app
 from django.http import HttpRequest
 
+from deadletters.base import permissions
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.base import ListFilter
+from deadletters.base.rights import get_allowed_sources
 from deadletters.client.replay.exports import is_task, may_be_pickle
 from deadletters.common.calls import read_arguments
 from deadletters.connectors.base import SourceKind
 from deadletters.connectors.registry import get_connectors
-from deadletters.core import permissions
-from deadletters.core.rights import get_allowed_sources
-from deadletters.filters import LetterFilter
-from deadletters.filters.base import ListFilter
-from deadletters.groups.queries.group_rows import GroupRow
-from deadletters.letters.actions import ACTIONS, get_buttons
-from deadletters.letters.services import edit
+from deadletters.contents.payloads.letters import MaskedLetter
 from deadletters.models import DeadLetter, RecoveryRun, RunState
-from deadletters.payloads.letters import MaskedLetter
 from deadletters.recovery.queries import runs
+from deadletters.triage.groups.queries.group_rows import GroupRow
+from deadletters.triage.letters.actions import ACTIONS, get_buttons
+from deadletters.triage.letters.services import edit
 from queues.core.sources import INBOX, PERSPECTIVES
 
 PLACEHOLDER = "…"

@@ -18,11 +18,11 @@ from django_htmx.http import HttpResponseClientRedirect
 from django_htmx.middleware import HtmxDetails
 
 from deadletters.audit.log import attribute_to
+from deadletters.base.exceptions import UnreadableBody
+from deadletters.base.permissions import VIEW
+from deadletters.base.requests import FORM_TYPES, check_body
+from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
-from deadletters.core.exceptions import UnreadableBody
-from deadletters.core.permissions import VIEW
-from deadletters.core.requests import FORM_TYPES, check_body
-from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.web.common import errors
 from deadletters.web.common.http import (
     PAGE_URL_NAMES,

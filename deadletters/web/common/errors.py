@@ -10,9 +10,9 @@ from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import record_denied
-from deadletters.core import permissions
-from deadletters.core.exceptions import UnreadableBody
-from deadletters.core.rights import SourceDenied
+from deadletters.base import permissions
+from deadletters.base.exceptions import UnreadableBody
+from deadletters.base.rights import SourceDenied
 from deadletters.web.common.http import get_parent_page, wants_fragment
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"

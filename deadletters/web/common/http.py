@@ -16,10 +16,10 @@ from django.urls import NoReverseMatch, ResolverMatch, reverse
 from django.utils.http import url_has_allowed_host_and_scheme
 from django_htmx.middleware import HtmxDetails
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
-from deadletters.core.timeouts import statement_timeout
-from deadletters.core.transitions import Cancellation
-from deadletters.filters import LetterFilter
+from deadletters.lifecycle.transitions import Cancellation
 from deadletters.web.common.routing import is_reachable, resolve_path
 
 T = TypeVar("T")

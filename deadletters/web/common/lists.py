@@ -8,8 +8,8 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 
-from deadletters.core.exceptions import error_message
-from deadletters.filters.base import FilterForm, ListFilter
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters.base import FilterForm, ListFilter
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 

@@ -8,10 +8,10 @@ from django.http import HttpRequest, QueryDict
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
-from deadletters.display.sections import load_section
-from deadletters.filters import LetterFilter, parse_uuid
-from deadletters.filters.selection import Letters, Matching
-from deadletters.letters.queries.counts import count_letters
+from deadletters.base.display.sections import load_section
+from deadletters.base.filters import LetterFilter, parse_uuid
+from deadletters.base.filters.selection import Letters, Matching
+from deadletters.triage.letters.queries.counts import count_letters
 
 # Values of the `scope` field.
 SELECTED = "selected"

@@ -4,10 +4,10 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import error_message
-from deadletters.filters import GroupFilter
-from deadletters.filters.letters import SingleSourceField
-from deadletters.letters.queries.sources import check_source
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import GroupFilter
+from deadletters.base.filters.letters import SingleSourceField
+from deadletters.triage.letters.queries.sources import check_source
 
 
 def check_source_param(value: str) -> str:

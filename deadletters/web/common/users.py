@@ -9,7 +9,7 @@ from django.contrib.auth.backends import ModelBackend
 from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
-from deadletters.core import permissions
+from deadletters.base import permissions
 
 MAX_ASSIGNEES = 500
 

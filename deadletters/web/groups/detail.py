@@ -15,25 +15,25 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
+from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
+from deadletters.base.exceptions import StaleChange, error_message
+from deadletters.base.filters import AuditFilter, LetterFilter
+from deadletters.base.rights import explain_selection_refusal, get_allowed_sources
 from deadletters.conf import conf
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
-from deadletters.display.sections import load_section
-from deadletters.filters import AuditFilter, LetterFilter
-from deadletters.groups import links
-from deadletters.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
-from deadletters.groups.queries.mutes import has_mute, may_have_mute
-from deadletters.groups.queries.next_steps import list_next_steps
-from deadletters.groups.services import ends_own_decision
-from deadletters.letters import services
-from deadletters.letters.descriptions import described
-from deadletters.letters.queries import timeline
-from deadletters.letters.queries.detail import get_notes
-from deadletters.letters.queries.rows import with_subjects
-from deadletters.letters.services.notes import select_group_letters
 from deadletters.models import FailureGroup, GroupState
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
+from deadletters.triage.groups import links
+from deadletters.triage.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
+from deadletters.triage.groups.queries.mutes import has_mute, may_have_mute
+from deadletters.triage.groups.queries.next_steps import list_next_steps
+from deadletters.triage.groups.services import ends_own_decision
+from deadletters.triage.letters import services
+from deadletters.triage.letters.descriptions import described
+from deadletters.triage.letters.queries import timeline
+from deadletters.triage.letters.queries.detail import get_notes
+from deadletters.triage.letters.queries.rows import with_subjects
+from deadletters.triage.letters.services.notes import select_group_letters
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request

@@ -19,16 +19,16 @@ from django.utils.translation import ngettext
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 from django_htmx.http import push_url
 
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.core.transitions import Cancellation
-from deadletters.display import visits
-from deadletters.filters import SIZES, GroupFilter
-from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
-from deadletters.groups import merging, regrouping, services
-from deadletters.groups.queries import group_rows, listing, lookup, message_types
-from deadletters.letters.queries.sources import check_source, list_sources
+from deadletters.base import permissions
+from deadletters.base.display import visits
+from deadletters.base.exceptions import StaleChange, error_message
+from deadletters.base.filters import SIZES, GroupFilter
+from deadletters.base.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
+from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import FailureGroup
+from deadletters.triage.groups import merging, regrouping, services
+from deadletters.triage.groups.queries import group_rows, listing, lookup, message_types
+from deadletters.triage.letters.queries.sources import check_source, list_sources
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import get_referring_page, report_cancellation, wants_fragment

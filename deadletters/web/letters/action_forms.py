@@ -16,19 +16,19 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
+from deadletters.base.digests import get_digest
+from deadletters.base.display import dates
+from deadletters.base.fields import ReasonField
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
-from deadletters.core.digests import get_digest
-from deadletters.core.fields import ReasonField
-from deadletters.display import dates
-from deadletters.errors.error_lines import get_error_line
-from deadletters.letters.actions import ACTIONS, Action
-from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.queries.detail import get_last_actor
-from deadletters.letters.queries.notes import get_related_notes
-from deadletters.letters.tasks import describe_task
+from deadletters.contents.errors.error_lines import get_error_line
+from deadletters.contents.payloads.letters import mask_field, mask_letter
+from deadletters.contents.payloads.patches import set_arguments
 from deadletters.models import DeadLetter
-from deadletters.payloads.letters import mask_field, mask_letter
-from deadletters.payloads.patches import set_arguments
+from deadletters.triage.letters.actions import ACTIONS, Action
+from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.detail import get_last_actor
+from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.tasks import describe_task
 from deadletters.web.common.forms import ActionForm, NoteCheckingForm, SeenField
 from queues.masking.text import mask_text
 

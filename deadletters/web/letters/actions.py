@@ -15,14 +15,14 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 
 from deadletters.audit.log import authorize
-from deadletters.core.exceptions import error_message
-from deadletters.core.labels import letter_count
-from deadletters.core.transitions import RecoverResult
-from deadletters.display import dates
-from deadletters.letters import services
-from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
-from deadletters.letters.queries.notes import get_related_notes
+from deadletters.base.display import dates
+from deadletters.base.exceptions import error_message
+from deadletters.base.labels import letter_count
+from deadletters.lifecycle.transitions import RecoverResult
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.triage.letters import services
+from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
+from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import NoteCheckingForm

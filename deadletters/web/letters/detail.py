@@ -16,23 +16,23 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.audit.log import authorize
+from deadletters.base import permissions
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import LetterFilter
+from deadletters.base.labels import display_name
 from deadletters.common.calls import read_arguments
 from deadletters.connectors import destinations
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.core.labels import display_name
-from deadletters.errors.error_lines import mask_error_line
-from deadletters.filters import LetterFilter
-from deadletters.groups.queries import counts, filter_objects
-from deadletters.letters import services
-from deadletters.letters.actions import ACTIONS, Action, get_buttons
-from deadletters.letters.queries import detail as queries
-from deadletters.letters.queries import related, streams, timeline
-from deadletters.letters.services.edit import get_edit_restriction
-from deadletters.letters.tasks import describe_task
+from deadletters.contents.errors.error_lines import mask_error_line
+from deadletters.contents.payloads.letters import MaskedLetter, mask_letter
 from deadletters.models import DeadLetter, Occurrence
-from deadletters.payloads.letters import MaskedLetter, mask_letter
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
+from deadletters.triage.groups.queries import counts, filter_objects
+from deadletters.triage.letters import services
+from deadletters.triage.letters.actions import ACTIONS, Action, get_buttons
+from deadletters.triage.letters.queries import detail as queries
+from deadletters.triage.letters.queries import related, streams, timeline
+from deadletters.triage.letters.services.edit import get_edit_restriction
+from deadletters.triage.letters.tasks import describe_task
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment

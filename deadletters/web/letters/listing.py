@@ -9,15 +9,15 @@ from django.shortcuts import redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_safe
 
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.display.sections import load_section
-from deadletters.filters import SIZES, LetterFilter
-from deadletters.filters.search import MAX_SEARCH, SEARCH_FIELDS, format_search, parse_search
-from deadletters.groups.queries.filter_objects import get_filter_objects
-from deadletters.letters.queries import counts, listing
-from deadletters.letters.queries.sources import check_source
+from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import SIZES, LetterFilter
+from deadletters.base.filters.search import MAX_SEARCH, SEARCH_FIELDS, format_search, parse_search
 from deadletters.models import DeadLetter
+from deadletters.triage.groups.queries.filter_objects import get_filter_objects
+from deadletters.triage.letters.queries import counts, listing
+from deadletters.triage.letters.queries.sources import check_source
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request

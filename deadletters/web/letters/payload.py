@@ -13,14 +13,14 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
 from deadletters.audit.log import authorize
-from deadletters.core import permissions
-from deadletters.core.exceptions import error_message, field_error
-from deadletters.errors.error_lines import mask_error_line
-from deadletters.letters import services
-from deadletters.letters.actions import ACTIONS
-from deadletters.letters.queries import versions
-from deadletters.letters.services import edit as editing
+from deadletters.base import permissions
+from deadletters.base.exceptions import error_message, field_error
+from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.models import DeadLetter, DeadLetterPayload
+from deadletters.triage.letters import services
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.queries import versions
+from deadletters.triage.letters.services import edit as editing
 from deadletters.web.common.cli_hints import build_command
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params

@@ -14,15 +14,15 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.core.rights import get_allowed_sources
-from deadletters.filters import LetterFilter
-from deadletters.letters import services
-from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
-from deadletters.letters.queries.notes import get_related_notes
-from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange, error_message
+from deadletters.base.filters import LetterFilter
+from deadletters.base.rights import get_allowed_sources
 from deadletters.models import DeadLetter
+from deadletters.triage.letters import services
+from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
+from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import VersionedActionForm

@@ -7,9 +7,9 @@ from typing import Any
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core.fields import LocalDateTimeField, ReasonField
-from deadletters.payloads.patches import Patch
+from deadletters.contents.payloads.patches import Patch
 from deadletters.recovery import plan, probes
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.progress import format_duration

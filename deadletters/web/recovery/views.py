@@ -20,23 +20,23 @@ from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.audit.descriptions import FieldChange
 from deadletters.audit.log import authorize
-from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, error_field, error_message
-from deadletters.core.rights import get_allowed_sources
-from deadletters.core.transitions import Cancellation
-from deadletters.filters import ItemFilter, LetterFilter, RunFilter
-from deadletters.filters.selection import Matching, get_scope_fingerprint, parse_scope
-from deadletters.groups.queries import filter_objects, lookup
-from deadletters.letters.queries import listing, timeline
-from deadletters.letters.queries.counts import count_letters
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange, error_field, error_message
+from deadletters.base.filters import ItemFilter, LetterFilter, RunFilter
+from deadletters.base.filters.selection import Matching, get_scope_fingerprint, parse_scope
+from deadletters.base.rights import get_allowed_sources
+from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.policies import breaker
+from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
-from deadletters.payloads.patches import Patch
-from deadletters.policies import breaker
 from deadletters.recovery import patching, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
+from deadletters.triage.groups.queries import filter_objects, lookup
+from deadletters.triage.letters.queries import listing, timeline
+from deadletters.triage.letters.queries.counts import count_letters
 from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response, invalid_request

@@ -14,11 +14,11 @@ from django.utils import timezone
 from django_celery_beat.models import IntervalSchedule, PeriodicTask
 from redis import Redis
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.client.sending.api import API
 from deadletters.client.sending.reporter import DashboardError
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
 from deadletters.models import AlertKind, AlertRule, DeadLetter, ItemState, RecoveryRun, RemoteSource, RunState
 from deadletters.recovery.plan import Plan
 from queues import NewMessage, publish, send, send_many

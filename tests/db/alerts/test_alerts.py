@@ -17,9 +17,6 @@ from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER, check_rules
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.remote.services import remove_source
-from deadletters.groups import rollup
-from deadletters.groups.merging import merge_groups
-from deadletters.groups.services import change_group
 from deadletters.models import (
     Alert,
     AlertKind,
@@ -34,6 +31,9 @@ from deadletters.models import (
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.recovery import builds
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.merging import merge_groups
+from deadletters.triage.groups.services import change_group
 from queues.models import OutboxMessage, ServiceInstance
 from tests.support.admin_rows import admin_url
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker

@@ -8,8 +8,8 @@ import pytest
 from django.db.models.functions import Now
 
 from deadletters.alerts import channels
-from deadletters.letters.services import recover
 from deadletters.models import DeadLetter
+from deadletters.triage.letters.services import recover
 from queues.db import execute
 from queues.models import OutboxMessage
 from tests.support.budgets import AMPLE_SECONDS

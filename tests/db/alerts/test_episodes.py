@@ -10,12 +10,8 @@ from django.utils import timezone
 from deadletters.alerts import episodes
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.services import check_rules
-from deadletters.core.transitions import apply_event
-from deadletters.groups.merging import merge_groups, unmerge_group
-from deadletters.groups.queries.episodes import MIN_LETTERS
-from deadletters.groups.refingerprint import update_groups
-from deadletters.letters.services import recover
-from deadletters.lifecycle import Decision, Event
+from deadletters.lifecycle.rules import Decision, Event
+from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import (
     Alert,
     AlertKind,
@@ -30,6 +26,10 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
+from deadletters.triage.groups.merging import merge_groups, unmerge_group
+from deadletters.triage.groups.queries.episodes import MIN_LETTERS
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.letters.services import recover
 from queues import handles, send
 from queues.db import execute, fetch_all
 from tests.support.connectors import configure_memory_connector
@@ -294,7 +294,7 @@ def test_merging_and_unmerging_repeat_nothing(orders, operator):
 
 
 def test_letters_beyond_the_limit_are_not_taken_for_finished(orders, fail_payment, monkeypatch):
-    monkeypatch.setattr("deadletters.groups.queries.episodes.MAX_LETTERS", 2)
+    monkeypatch.setattr("deadletters.triage.groups.queries.episodes.MAX_LETTERS", 2)
     fail_payment()
     dead_letter_messages(3)
     heal(orders)
@@ -311,7 +311,7 @@ def test_group_that_is_too_slow_to_read_is_announced_from_fewer_letters(monkeypa
             execute("DO $$ BEGIN RAISE query_canceled; END $$")
         return fetch_all(sql, params)
 
-    monkeypatch.setattr("deadletters.groups.queries.episodes.fetch_all", fetch_few)
+    monkeypatch.setattr("deadletters.triage.groups.queries.episodes.fetch_all", fetch_few)
     dead_letter_messages(1)
 
     assert check_labels() == ["New error"]
@@ -330,7 +330,7 @@ def test_group_that_times_out_does_not_silence_the_others(orders, monkeypatch):
     orders.error = KeyError
     dead_letter_messages(1)
     with monkeypatch.context() as patch:
-        patch.setattr("deadletters.groups.queries.episodes.fetch_all", fetch_others)
+        patch.setattr("deadletters.triage.groups.queries.episodes.fetch_all", fetch_others)
         assert [notification.title for notification in check()] == ["New error: KeyError in test.N"]
 
     assert [notification.title for notification in check()] == ["New error: ValueError in test.N"]

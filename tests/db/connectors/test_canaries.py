@@ -10,11 +10,11 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.alerts.conditions import find_stopped_runs
+from deadletters.base.filters.selection import Letters
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.receipts import confirm_recovery
-from deadletters.core.transitions import cancel_recoveries
-from deadletters.filters.selection import Letters
-from deadletters.lifecycle import HELD, RECOVERED, REDELIVERED
+from deadletters.lifecycle.rules import HELD, RECOVERED, REDELIVERED
+from deadletters.lifecycle.transitions import cancel_recoveries
 from deadletters.management.subcommands import wait
 from deadletters.models import AlertRule, DeadLetter, OperatorAction, RecoveryItem, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import services, timeouts

@@ -6,9 +6,9 @@ from base64 import b64encode
 import pytest
 from django.core.exceptions import ValidationError
 
+from deadletters.contents.payloads.patches import Patch
 from deadletters.models import RecoveryRun
 from deadletters.models.run_reasons import ItemReason
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching
 from tests.db.connectors.test_task_edits import PROTOCOL_1, add, save
 from tests.support.framework_samples import DRAMATIQ, build_lambda_record

@@ -10,8 +10,8 @@ from django.db.migrations.loader import MigrationLoader
 
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.connectors.importing.records import parse_record
-from deadletters.letters.services import retention
 from deadletters.models import DeadLetter
+from deadletters.triage.letters.services import retention
 from queues import Failure, Terminal
 from tests.support.connectors import recover_and_drain
 from tests.support.factories import create_letter

@@ -16,7 +16,6 @@ from deadletters.connectors.importing import salvage
 from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.importing.importer import ImportRunning, get_cursor, run_import, store_batch
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.groups.refingerprint import update_groups
 from deadletters.models import (
     ConnectorState,
     DeadLetter,
@@ -28,6 +27,7 @@ from deadletters.models import (
     SubjectCount,
 )
 from deadletters.tasks import cleanup
+from deadletters.triage.groups.refingerprint import update_groups
 from queues import Subject, handles, on_dead_letter, send
 from queues.core.exceptions import InvalidSetting
 from queues.hooks import subscribe

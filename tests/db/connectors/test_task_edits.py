@@ -7,11 +7,11 @@ import pytest
 from django.core.exceptions import ValidationError
 
 from deadletters.connectors.celery import connector as celery
-from deadletters.letters.services import edit
+from deadletters.contents.payloads.patches import Patch
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryRun
 from deadletters.models.run_reasons import ItemReason
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching
+from deadletters.triage.letters.services import edit
 from queues.masking.text import MASK
 from tests.support.runs import start_run
 

@@ -14,16 +14,13 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.alerts.services import check_rules
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Letters, Matching
 from deadletters.connectors.importing.storage import store_messages
+from deadletters.contents.payloads.patches import Patch
+from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure import steps
 from deadletters.erasure.services import erase_subject, preview_erasure
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Letters, Matching
-from deadletters.groups import rollup
-from deadletters.groups.merging import merge_groups, unmerge_group
-from deadletters.letters import search, services
-from deadletters.letters.services import retention
-from deadletters.letters.store import move_manually
 from deadletters.models import (
     AlertRule,
     ConnectorState,
@@ -41,12 +38,15 @@ from deadletters.models import (
     SubjectCount,
     SubjectRule,
 )
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.reports.saved_views import create_view
-from deadletters.subjects.queries import get_subject_key
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.merging import merge_groups, unmerge_group
+from deadletters.triage.letters import search, services
+from deadletters.triage.letters.services import retention
+from deadletters.triage.letters.store import move_manually
 from queues import Failure, Subject, Terminal, attribute, handles, send
 from queues.models import (
     DeadLetterSubscription,

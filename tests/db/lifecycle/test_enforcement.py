@@ -8,12 +8,9 @@ from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
 from django.utils import timezone
 
-from deadletters.core.transitions import apply_event
-from deadletters.filters.selection import Letters
-from deadletters.groups import refingerprint
-from deadletters.groups.services import change_group
-from deadletters.letters import services
-from deadletters.lifecycle import (
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.policies.apply import process_updates
+from deadletters.lifecycle.rules import (
     GIVEN_UP,
     HELD,
     HOLD_REASONS,
@@ -24,13 +21,16 @@ from deadletters.lifecycle import (
     TRANSITIONS,
     Event,
 )
+from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus
-from deadletters.policies.apply import process_updates
 from deadletters.recovery import services as run_services
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.recovery.queries.preview import count_unsendable
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
 from queues.db import fetch_value
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS

@@ -9,15 +9,15 @@ from django.db import IntegrityError
 from django.db.models import F
 from django.utils import timezone
 
-from deadletters.filters.selection import Letters
-from deadletters.groups.services import change_group
-from deadletters.letters import services
-from deadletters.lifecycle import HELD, MAX_REPEATS, OPEN, RECOVERED, Decision
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.policies.apply import enqueue_policy_update, process_updates
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.lifecycle.policies.queries import PolicyScope
+from deadletters.lifecycle.rules import HELD, MAX_REPEATS, OPEN, RECOVERED, Decision
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy
-from deadletters.policies.apply import enqueue_policy_update, process_updates
-from deadletters.policies.decisions import decide
-from deadletters.policies.queries import PolicyScope
 from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
 from queues.db import fetch_value
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
@@ -137,7 +137,9 @@ def test_each_linked_task_needs_its_own_declaration(worker):
 @pytest.mark.parametrize("waits_for_canary", [True, False])
 @pytest.mark.slow
 def test_letter_is_repeated_ten_times_at_doubling_intervals(worker, waits_for_canary, monkeypatch):
-    monkeypatch.setattr("deadletters.policies.breaker.BREAKER_SCANS", 100)  # The clock of the scans does not move.
+    monkeypatch.setattr(
+        "deadletters.lifecycle.policies.breaker.BREAKER_SCANS", 100
+    )  # The clock of the scans does not move.
     declare(waits_for_canary=waits_for_canary, max_recoveries=100, exhausted_action="give_up")
     worker.fail(**describe("a", LOGGED))
     assert work(worker, LOGGED) == ["a"]

@@ -29,13 +29,11 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
+from deadletters.base.filters.selection import Letters
 from deadletters.common.digests import compute_message_digest
-from deadletters.filters.selection import Letters
-from deadletters.groups import refingerprint
-from deadletters.groups.recount import recount
-from deadletters.groups.services import change_group
-from deadletters.letters import services
-from deadletters.lifecycle import HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED, Decision
+from deadletters.lifecycle.policies.apply import enqueue_policy_update, process_updates
+from deadletters.lifecycle.policies.queries import PolicyScope
+from deadletters.lifecycle.rules import HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED, Decision
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -45,12 +43,14 @@ from deadletters.models import (
     RecoveryRun,
     RunKind,
 )
-from deadletters.policies.apply import enqueue_policy_update, process_updates
-from deadletters.policies.queries import PolicyScope
 from deadletters.recovery import builds, timeouts
 from deadletters.recovery import services as run_services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.recount import recount
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
 from queues.core.registry import registry
 from queues.db import fetch_all
 from queues.models import InboxMessage

@@ -3,12 +3,12 @@
 import pytest
 from django.utils import timezone
 
-from deadletters.core.transitions import apply_event
-from deadletters.filters.selection import Letters
-from deadletters.groups import rollup
-from deadletters.lifecycle import HELD, OPEN, Decision, Event
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.rules import HELD, OPEN, Decision, Event
+from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryPolicy, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.groups import rollup
 from queues.db import fetch_value
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS

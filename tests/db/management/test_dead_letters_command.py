@@ -13,11 +13,11 @@ import time_machine
 from django.core.management import call_command
 from django.utils import timezone
 
-from deadletters.core import permissions
-from deadletters.filters import LetterFilter
-from deadletters.groups import rollup
+from deadletters.base import permissions
+from deadletters.base.filters import LetterFilter
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, Disposition, FailureGroup, Note, OperatorAction, RecoveryStatus
+from deadletters.triage.groups import rollup
 from queues.masking.text import MASK
 from tests.support.factories import create_letter, create_user
 from tests.support.shell import parse_json_lines, run

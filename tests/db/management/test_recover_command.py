@@ -9,13 +9,13 @@ from uuid import uuid4
 import pytest
 from django.db import transaction
 
-from deadletters.filters.selection import Letters
-from deadletters.groups.refingerprint import update_groups
+from deadletters.base.filters.selection import Letters
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.progress import STATE_LABELS
+from deadletters.triage.groups.refingerprint import update_groups
 from queues import Terminal, handles, send
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain

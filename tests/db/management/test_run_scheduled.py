@@ -6,8 +6,8 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
+from deadletters.base import permissions
 from deadletters.connectors import ConnectorError
-from deadletters.core import permissions
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
 from queues import handles, heartbeat, periodic
 from queues.core.sources import SOURCES

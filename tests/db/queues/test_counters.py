@@ -7,7 +7,7 @@ import pytest
 from django.core.management import call_command
 from django.db import NotSupportedError, connection, transaction
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES

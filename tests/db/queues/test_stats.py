@@ -10,7 +10,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many, stats
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL, Queue

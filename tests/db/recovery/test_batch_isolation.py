@@ -5,8 +5,8 @@ from django.db import transaction
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.core.transitions import RecoverResult, recover
-from deadletters.filters.selection import Letters
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, PolicyUpdateJob, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support.budgets import AMPLE_SECONDS

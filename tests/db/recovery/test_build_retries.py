@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from deadletters.groups import rollup
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -17,6 +16,7 @@ from deadletters.models import (
 )
 from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.groups import rollup
 from queues import Terminal, handles, heartbeat
 from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS

@@ -8,9 +8,9 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from deadletters.lifecycle import Decision
+from deadletters.lifecycle.policies import breaker
+from deadletters.lifecycle.rules import Decision
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus, RunKind
-from deadletters.policies import breaker
 from deadletters.recovery import probes
 from deadletters.recovery.queries.letter_waits import get_wait
 from queues import handles, send

@@ -2,12 +2,12 @@
 
 import pytest
 
-from deadletters.core.transitions import RecoverResult
-from deadletters.filters.selection import Letters
-from deadletters.letters.services import recover
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.transitions import RecoverResult
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.queries import runs
+from deadletters.triage.letters.services import recover
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,

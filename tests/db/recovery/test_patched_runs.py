@@ -6,14 +6,14 @@ import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import connection
 
-from deadletters.core.exceptions import StaleChange
-from deadletters.filters.selection import Letters
-from deadletters.letters.queries import versions
+from deadletters.base.exceptions import StaleChange
+from deadletters.base.filters.selection import Letters
+from deadletters.contents.payloads.patches import Patch
 from deadletters.models import DeadLetter, DeadLetterPayload, Disposition, OperatorAction, RecoveryRun, RunState
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
+from deadletters.triage.letters.queries import versions
 from queues import send
 from queues.models import InboxMessage
 from tests.support import shell

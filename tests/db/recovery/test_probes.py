@@ -10,13 +10,11 @@ from django.utils import timezone
 from django_celery_beat.models import PeriodicTask
 
 from deadletters.alerts.services import check_rules
+from deadletters.base.filters.selection import Letters
 from deadletters.connectors.receipts import confirm_recovery
-from deadletters.core.schedule import RECOVERY_SCHEDULE
-from deadletters.filters.selection import Letters
-from deadletters.groups.merging import merge_groups
-from deadletters.groups.refingerprint import update_groups
-from deadletters.groups.services import change_group
-from deadletters.letters.services import change_letter, recover
+from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.policies.apply import process_updates
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -32,12 +30,14 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.run_reasons import StopReason
-from deadletters.payloads.patches import Patch
-from deadletters.policies.apply import process_updates
 from deadletters.recovery import probes, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.runs import list_waiting_runs
 from deadletters.recovery.waits import WaitKind, get_wait
+from deadletters.triage.groups.merging import merge_groups
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters.services import change_letter, recover
 from queues import Delay, Terminal, append_event, handles, on_dead_letter, send
 from queues.core.outcomes import Cause
 from queues.core.sources import PERSPECTIVES

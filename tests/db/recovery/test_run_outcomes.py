@@ -6,12 +6,12 @@ from uuid import UUID
 
 import pytest
 
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.letters.services import change_letter
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryItem, RecoveryStatus
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.letters.services import change_letter
 from queues import Delay, Terminal, append_event, handles, projects
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe

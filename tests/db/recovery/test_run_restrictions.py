@@ -8,18 +8,18 @@ from django.db import transaction
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
-from deadletters.filters.selection import Letters
-from deadletters.groups import merging, refingerprint
-from deadletters.groups.services import change_group
-from deadletters.letters.services.bulk import bulk_triage
+from deadletters.base.filters.selection import Letters
+from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RunKind, RunState
 from deadletters.models.groups import UNTIL_UNMUTED
-from deadletters.payloads.patches import Patch
-from deadletters.policies import apply
 from deadletters.recovery import dispatcher, services, store
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
+from deadletters.triage.groups import merging, refingerprint
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters.services.bulk import bulk_triage
 from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.locking import run_concurrently, wait_for_lock_waiter

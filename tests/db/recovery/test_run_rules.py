@@ -7,7 +7,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
-from deadletters.filters.selection import Letters
+from deadletters.base.filters.selection import Letters
 from deadletters.models import RunKind, RunState
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs

@@ -9,8 +9,8 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.connectors.receipts import confirm_recovery
+from deadletters.contents.payloads.patches import Patch
 from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryItem, RecoveryStatus, RunState
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import services, store, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan

@@ -6,10 +6,7 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from deadletters.filters.selection import Letters
-from deadletters.groups import rollup
-from deadletters.groups.services import change_group
-from deadletters.letters import services
+from deadletters.base.filters.selection import Letters
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -25,6 +22,9 @@ from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain

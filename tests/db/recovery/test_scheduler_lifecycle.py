@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.letters import services
 from queues import Terminal
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS

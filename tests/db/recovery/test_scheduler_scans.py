@@ -8,10 +8,10 @@ from django.db import transaction
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.groups import rollup
+from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
-from deadletters.policies import apply
 from deadletters.recovery import scheduler
+from deadletters.triage.groups import rollup
 from tests.support.locking import run_concurrently
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 

@@ -7,12 +7,12 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from deadletters.letters import services
+from deadletters.lifecycle.policies import breaker
 from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem, RecoveryPolicy, RecoveryRun
-from deadletters.policies import breaker
 from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
+from deadletters.triage.letters import services
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector

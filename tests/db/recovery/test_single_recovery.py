@@ -3,7 +3,7 @@
 import pytest
 from django.db import transaction
 
-from deadletters.core.transitions import RecoverResult, recover
+from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason

@@ -11,8 +11,6 @@ from deadletters.common.failures.failure import Failure
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.remote.tokens import authenticate, issue_token
-from deadletters.groups.queries import trends
-from deadletters.groups.services import change_group
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -26,6 +24,8 @@ from deadletters.recovery import builds, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_latest_builds
+from deadletters.triage.groups.queries import trends
+from deadletters.triage.groups.services import change_group
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Terminal, handles, publish, send
 from queues.core.sources import INBOX, OUTBOX, Queue

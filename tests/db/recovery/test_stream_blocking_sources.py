@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.core.transitions import RecoverResult, recover
+from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Delay, Terminal
 from queues.core.sources import INBOX, PERSPECTIVES, Queue

@@ -2,8 +2,8 @@
 
 import pytest
 
-from deadletters.core.transitions import recover
-from deadletters.filters.selection import Letters
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus, RunState
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs

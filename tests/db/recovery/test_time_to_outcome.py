@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 from django.db.models import F
 
-from deadletters.core.transitions import recover
-from deadletters.filters.selection import Letters
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Occurrence, RecoveryItem, RecoveryOutcome, RecoveryStatus
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs

@@ -8,14 +8,11 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
-from deadletters.core import transitions
-from deadletters.core.transitions import apply_event, recover
-from deadletters.filters.selection import Letters
-from deadletters.groups import rollup
-from deadletters.groups.recount import recount
-from deadletters.groups.services import change_group
-from deadletters.letters.services import change_letter
-from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, RECOVERING, Decision, Event
+from deadletters.base.filters.selection import Letters
+from deadletters.lifecycle import transitions
+from deadletters.lifecycle.policies.apply import process_updates
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, Decision, Event
+from deadletters.lifecycle.transitions import apply_event, recover
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -26,11 +23,14 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
-from deadletters.policies.apply import process_updates
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.runs import get_run
 from deadletters.reports.overview import get_summary
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.recount import recount
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters.services import change_letter
 from queues import Terminal
 from queues.models import Stream
 from tests.support.budgets import AMPLE_SECONDS

@@ -7,7 +7,7 @@ import threading
 import pytest
 from django.db import connection
 
-from deadletters.core.requests import IS_AUTHENTICATED, WAS_REFUSED
+from deadletters.base.requests import IS_AUTHENTICATED, WAS_REFUSED
 from deadletters.standalone import fair_queue, gateway
 from tests.support.workers import eventually
 

@@ -5,7 +5,6 @@ from datetime import timedelta
 import pytest
 from django.db.models import Max, Min
 
-from deadletters.letters import services
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -23,6 +22,7 @@ from deadletters.standalone.demo.history import (
     TASK_INCIDENT,
     create_history,
 )
+from deadletters.triage.letters import services
 from queues.models import InboxMessage
 from tests.support.draining import drain
 from tests.support.html import select

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from itertools import count, islice
 from random import Random
 
-from deadletters.errors.fingerprints import compute_fingerprint
+from deadletters.contents.errors.fingerprints import compute_fingerprint
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.seeding.edge_cases import EDGE_CASE_ERRORS
 from tests.support.seeding.errors import NUMBER_PLACEHOLDER, SampleError, format_traceback

@@ -4,9 +4,9 @@ import math
 
 from django.db import connection
 
-from deadletters.letters import search
+from deadletters.contents.payloads.letters import get_view_version
 from deadletters.models import LetterSearchEntry
-from deadletters.payloads.letters import get_view_version
+from deadletters.triage.letters import search
 from queues.db import fetch_all
 
 # Ordinary payloads follow the template in letters.sql, and have no `body`. The others are a few edge cases.

@@ -24,8 +24,8 @@ from deadletters.client.messaging.brokers import describe_broker
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
-from deadletters.letters import services
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus, SourceWorker
+from deadletters.triage.letters import services
 from queues import circuits
 from queues.conf import conf as queues_conf
 from queues.core.outcomes import FailureReason

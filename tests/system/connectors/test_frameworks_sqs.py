@@ -9,8 +9,8 @@ from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.sqs import envelopes
-from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.triage.letters.services import edit
 from tests.support.connectors import build_message, import_from_source, recover_and_drain
 from tests.support.framework_samples import DRAMATIQ, EVENT, build_lambda_record
 from tests.unit.connectors.test_rabbitmq_headers import NSERVICEBUS

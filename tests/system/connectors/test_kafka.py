@@ -10,10 +10,10 @@ from django.core.exceptions import ImproperlyConfigured
 
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
+from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.erasure.services import erase_subject
-from deadletters.letters import services
 from deadletters.models import ConnectorState, DeadLetter, OperatorAction, RecoveryStatus, RecoveryToken
-from deadletters.payloads.letters import mask_letter, with_contents
+from deadletters.triage.letters import services
 from queues import publish
 from queues.models import OutboxMessage
 from tests.support import shell

@@ -13,17 +13,17 @@ from amqp import Message
 from django.db import OperationalError, connection
 from kombu import Connection, Producer
 
+from deadletters.base.filters.selection import Letters
 from deadletters.client.messaging.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors import TOKEN_HEADER, ConnectorError, destinations
 from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.rabbitmq import connector as rabbitmq
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.registry import get_connector
-from deadletters.filters.selection import Letters
-from deadletters.letters.services import choose_destination, edit
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
+from deadletters.triage.letters.services import choose_destination, edit
 from queues.core.outcomes import FailureReason
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain

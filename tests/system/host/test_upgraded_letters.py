@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING
 from tests.support.host_project import load_dump
 from tests.system.host.test_upgrade import assert_same_schema
 
@@ -50,9 +50,9 @@ def test_letters_keep_their_meaning(new_host, migrated_database):
     result = new_host.evaluate("""
         from django.contrib.auth.models import User
         from django.db import transaction
-        from deadletters.groups.recount import recount
+        from deadletters.triage.groups.recount import recount
         from deadletters.models import DeadLetter, RecoveryRun
-        from deadletters.policies.decisions import apply_policies
+        from deadletters.lifecycle.policies.decisions import apply_policies
         from deadletters.recovery import builds, dispatcher, scheduler, services
         from deadletters.recovery.plan import Plan
 

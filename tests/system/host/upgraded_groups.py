@@ -7,15 +7,15 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.alerts.services import check_rules
+from deadletters.contents.errors.fingerprints import VERSION
 from deadletters.erasure.services import erase_subject
-from deadletters.errors.fingerprints import VERSION
-from deadletters.groups import refingerprint, rollup
-from deadletters.groups.merging import unmerge_group
-from deadletters.groups.services import change_group
+from deadletters.lifecycle.policies.decisions import decide
 from deadletters.models import AlertRule, DeadLetter, FailureGroup, GroupAlias, Note, RecoveryPolicy, RecoveryRun
 from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
-from deadletters.policies.decisions import decide
 from deadletters.recovery import builds
+from deadletters.triage.groups import refingerprint, rollup
+from deadletters.triage.groups.merging import unmerge_group
+from deadletters.triage.groups.services import change_group
 from queues.models import InboxMessage
 from tests.support.factories import create_letter
 from tests.support.failing_lines import EDITED, POSTCODE, PURGED, TIME_LIMIT, format_aws_error, format_error

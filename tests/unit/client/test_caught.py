@@ -26,7 +26,7 @@ from deadletters.client.messaging.messages import Recovery, restart_task
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.common.log_records import RecordFactory
-from deadletters.errors.fingerprints import compute_fingerprint
+from deadletters.contents.errors.fingerprints import compute_fingerprint
 
 log = logging.Logger("mail")
 log.addHandler(logging.NullHandler())

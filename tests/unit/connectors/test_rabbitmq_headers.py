@@ -7,7 +7,7 @@ import pytest
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors.frameworks import get_message_type
 from deadletters.connectors.rabbitmq import headers as rabbitmq_headers
-from deadletters.errors.fingerprints import compute_fingerprint
+from deadletters.contents.errors.fingerprints import compute_fingerprint
 
 TIME = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
 X_DEATH = [

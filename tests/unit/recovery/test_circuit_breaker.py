@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from deadletters.policies.breaker import Scan, suspended_until
+from deadletters.lifecycle.policies.breaker import Scan, suspended_until
 
 NOW = datetime(2026, 1, 31, 3, tzinfo=UTC)
 

@@ -7,7 +7,7 @@ from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.core.exceptions import error_field
+from deadletters.base.exceptions import error_field
 from deadletters.recovery.plan import Plan
 
 

@@ -7,8 +7,8 @@ from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.filters import ItemCursor, ItemFilter, RunFilter
-from deadletters.filters.runs import ITEM_STATES
+from deadletters.base.filters import ItemCursor, ItemFilter, RunFilter
+from deadletters.base.filters.runs import ITEM_STATES
 from deadletters.recovery.progress import STATE_LABELS, Progress, format_duration, meter
 
 COUNTS = st.dictionaries(st.sampled_from(list(ITEM_STATES)), st.integers(0, 10**6))

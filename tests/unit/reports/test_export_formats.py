@@ -5,7 +5,7 @@ import io
 
 import pytest
 
-from deadletters.reports.export_formats import format_csv
+from deadletters.reports.exports.formats import format_csv
 
 
 @pytest.mark.parametrize("delimiter", [",", ";", "\t"])

@@ -6,8 +6,8 @@ from django.urls import reverse
 from django_celery_beat.models import IntervalSchedule, PeriodicTask
 
 from deadletters.audit import log
+from deadletters.lifecycle.policies import apply
 from deadletters.models import LegalHold, OperatorAction, PolicyUpdateJob, RecoveryPolicy, RemoteSource
-from deadletters.policies import apply
 from queues.models import SourcePause
 from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS

@@ -9,13 +9,13 @@ from django.db import connection, transaction
 from django.utils import timezone
 
 from deadletters import legacy_warnings
+from deadletters.base.filters.selection import Letters
 from deadletters.common.digests import compute_message_digest
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.filters.selection import Letters
-from deadletters.letters import services
-from deadletters.lifecycle import HELD, OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
+from deadletters.lifecycle.rules import HELD, OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import services as run_services
+from deadletters.triage.letters import services
 from queues.db import fetch_all, fetch_value
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure

@@ -13,19 +13,19 @@ from django.db.models.expressions import RawSQL
 from django.urls import reverse
 from django.utils import timezone
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.connectors import SourceKind
 from deadletters.connectors.importing.stored_tasks import read_stored_tasks
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.letters import services
-from deadletters.letters.services import bulk
-from deadletters.lifecycle import Decision
+from deadletters.lifecycle.policies.apply import process_updates
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.lifecycle.policies.simulate import Effect, PolicyChange, apply_change, simulate
+from deadletters.lifecycle.rules import Decision
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, RecoveryStatus, SourceToken
-from deadletters.policies.apply import process_updates
-from deadletters.policies.decisions import decide
-from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
+from deadletters.triage.letters import services
+from deadletters.triage.letters.services import bulk
 from queues.db import fetch_value
 from queues.models import OutboxMessage
 from tests.support import shell

@@ -10,13 +10,13 @@ from django.test import Client
 from django.urls import reverse
 
 from deadletters.alerts.services import check_rules
+from deadletters.base.requests import WAS_REFUSED
 from deadletters.client.sending import api, backoff, reporter
 from deadletters.connectors.celery import heartbeats, reachability, reception, running
 from deadletters.connectors.remote import batches, claims
-from deadletters.core.requests import WAS_REFUSED
-from deadletters.letters import services
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, Reception, RecoveryStatus, SourceWorker
 from deadletters.reports.metrics import DatabaseCollector
+from deadletters.triage.letters import services
 from queues.models import OutboxMessage, ServiceInstance
 from tests.support.html import select
 from tests.support.protocol import RemoteWorker, age_reports, failure

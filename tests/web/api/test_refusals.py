@@ -7,9 +7,9 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from deadletters.letters import services
-from deadletters.letters.services.edit import get_draft
-from deadletters.lifecycle import Decision
+from deadletters.contents.payloads.secrets import hide_secrets
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.lifecycle.rules import Decision
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -19,10 +19,10 @@ from deadletters.models import (
     RecoveryStatus,
     SourceWorker,
 )
-from deadletters.payloads.secrets import hide_secrets
-from deadletters.policies.decisions import decide
 from deadletters.recovery import builds, scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.letters import services
+from deadletters.triage.letters.services.edit import get_draft
 from queues.db import execute, fetch_value
 from queues.models import OutboxMessage
 from tests.support import shell

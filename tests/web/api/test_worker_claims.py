@@ -10,15 +10,15 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote import claims, services
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.lifecycle import OUTCOME_TIMEOUT
+from deadletters.lifecycle.rules import OUTCOME_TIMEOUT
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryStatus
-from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
+from deadletters.triage.queues.queries.depth import get_depth
 from queues.db import fetch_all
 from queues.models import OutboxMessage, SourcePause
 from tests.support.budgets import AMPLE_SECONDS

@@ -8,10 +8,10 @@ import pytest
 from django.db import OperationalError, connection
 from django.test.utils import CaptureQueriesContext
 
+from deadletters.base.requests import WAS_QUEUED
 from deadletters.conf import conf
 from deadletters.connectors.celery import running
 from deadletters.connectors.remote import admission, batches, group_commit, throttle, upload_pace
-from deadletters.core.requests import WAS_QUEUED
 from deadletters.models import DeadLetter, TaskDelivery
 from queues.db import fetch_value
 from queues.models import OutboxMessage

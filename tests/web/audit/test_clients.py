@@ -11,8 +11,8 @@ from django.utils import timezone
 
 from deadletters.audit import log
 from deadletters.audit.descriptions import ACTIONS
-from deadletters.core.requests import get_client_address
-from deadletters.display import visits
+from deadletters.base.display import visits
+from deadletters.base.requests import get_client_address
 from deadletters.models import LegalHold, OperatorAction
 from tests.support import shell
 from tests.support.admin_rows import admin_url

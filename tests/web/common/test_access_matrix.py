@@ -8,7 +8,7 @@ from django.db import transaction
 from django.urls import reverse
 
 from deadletters.audit.log import MAX_DENIALS
-from deadletters.core import permissions
+from deadletters.base import permissions
 from deadletters.models import OperatorAction, SavedView
 from tests.support.access_table import ACCESS_RULES, PUBLIC_URLS
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request

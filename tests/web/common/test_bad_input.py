@@ -9,7 +9,7 @@ from django.urls import reverse
 from rest_framework.serializers import Serializer
 
 from deadletters.api.urls import endpoints
-from deadletters.filters import (
+from deadletters.base.filters import (
     AffectedFilter,
     AuditFilter,
     GroupFilter,
@@ -21,7 +21,7 @@ from deadletters.filters import (
 )
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.web.groups.forms import ACTION_FORMS
-from deadletters.web.operations.forms import PauseForm
+from deadletters.web.queues.forms import PauseForm
 from deadletters.web.recovery.forms import StartForm
 from tests.support import urls
 from tests.support.access_table import ACCESS_RULES, WORKER_API_RULES

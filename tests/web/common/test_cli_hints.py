@@ -6,10 +6,10 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.filters import LetterFilter
-from deadletters.groups import rollup
-from deadletters.letters import search
+from deadletters.base.filters import LetterFilter
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryRun, RecoveryStatus
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters import search
 from deadletters.web.common.cli_hints import build_command
 from tests.support.factories import create_letter, create_user
 from tests.support.html import select

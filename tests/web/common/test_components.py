@@ -10,8 +10,8 @@ from django.test import RequestFactory
 from django.utils import timezone
 
 from deadletters.audit.descriptions import FieldChange
-from deadletters.core.exceptions import field_error
-from deadletters.core.fields import LocalDateTimeField, ReasonField
+from deadletters.base.exceptions import field_error
+from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.web.common.forms import VersionedActionForm
 from tests.support.html import get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 

@@ -10,11 +10,11 @@ from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 from django_celery_beat.models import CrontabSchedule, IntervalSchedule, PeriodicTask
 
-from deadletters.core.schedule import RECOVERY_SCHEDULE
-from deadletters.groups import refingerprint
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import RecoveryRun
 from deadletters.recovery import dispatcher, services
 from deadletters.reports import health, progress
+from deadletters.triage.groups import refingerprint
 from queues import handles, periodic, schedule
 from queues.drainer import drain_inline
 from queues.models import DueWork, ServiceInstance

@@ -13,8 +13,8 @@ from django.test import Client, override_settings
 from django.urls import reverse
 from django.urls.converters import get_converters
 
+from deadletters.base.permissions import GROUPS
 from deadletters.bootstrap import after_migrate, create_auth_groups
-from deadletters.core.permissions import GROUPS
 from deadletters.web import health
 from tests.support.factories import create_letter
 

@@ -24,13 +24,13 @@ from django.urls import URLPattern, resolve, reverse
 
 from deadletters import urls
 from deadletters.api import urls as api_urls
-from deadletters.core import permissions
-from deadletters.filters.selection import Letters
+from deadletters.base import permissions
+from deadletters.base.filters.selection import Letters
 from deadletters.models import AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryRun
 from deadletters.recovery import services
 from deadletters.standalone import settings as standalone_settings
 from deadletters.web import overview
-from deadletters.web.operations import messages
+from deadletters.web.queues import messages
 from queues.core.sources import OUTBOX
 from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent
 from tests.support import planting

@@ -6,7 +6,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.urls import reverse
 
-from deadletters.filters import LetterFilter, RunFilter
+from deadletters.base.filters import LetterFilter, RunFilter
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_text, select

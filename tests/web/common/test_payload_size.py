@@ -14,14 +14,14 @@ from django.urls import reverse
 
 from deadletters.api.tokens import create_token
 from deadletters.api.urls import endpoints
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
-from deadletters.groups.refingerprint import update_groups
-from deadletters.letters.search import update_index
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
+from deadletters.contents.payloads.page_errors import hide_in_letter_error
 from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, RecoveryRun
-from deadletters.payloads.page_errors import hide_in_letter_error
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.letters.search import update_index
 from deadletters.web.overview import SECTIONS
 from queues.db import fetch_value
 from queues.masking.text import MASK

@@ -3,7 +3,7 @@
 import pytest
 from django.contrib.auth.models import Permission
 
-from deadletters.core import permissions
+from deadletters.base import permissions
 from deadletters.models import FailureGroup, RecoveryPolicy
 from tests.support import shell
 from tests.support.action_requests import destination_request, edit_request

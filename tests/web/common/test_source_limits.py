@@ -13,14 +13,11 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.alerts.conditions import find_spikes
-from deadletters.core.permissions import EDIT_PAYLOAD, PURGE, RECOVER, TRIAGE, VIEW
-from deadletters.core.rights import SourceDenied, get_allowed_sources
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Letters, Matching
-from deadletters.groups import merging, rollup
-from deadletters.groups.queries.mutes import IsFullyMuted
-from deadletters.groups.services import change_group
-from deadletters.letters import services
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Letters, Matching
+from deadletters.base.permissions import EDIT_PAYLOAD, PURGE, RECOVER, TRIAGE, VIEW
+from deadletters.base.rights import SourceDenied, get_allowed_sources
+from deadletters.contents.payloads.patches import Patch
 from deadletters.models import (
     AlertRule,
     DeadLetter,
@@ -36,13 +33,16 @@ from deadletters.models import (
     SavedView,
     SourceLimit,
 )
-from deadletters.operations import pauses
-from deadletters.operations import services as message_services
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
 from deadletters.reports.backlog import get_backlog
+from deadletters.triage.groups import merging, rollup
+from deadletters.triage.groups.queries.mutes import IsFullyMuted
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services
+from deadletters.triage.queues import pauses
+from deadletters.triage.queues import services as message_services
 from queues.core.sources import PERSPECTIVES
 from queues.models import SourcePause
 from tests.support import shell

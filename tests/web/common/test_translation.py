@@ -9,18 +9,18 @@ from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import translation
 
-from deadletters.core.labels import get_label
-from deadletters.filters import SOURCES
-from deadletters.filters.audit import TARGETS
-from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY
-from deadletters.filters.letters import CAUSES
-from deadletters.filters.messages import MESSAGE_STATES
-from deadletters.filters.runs import RUN_STATES
-from deadletters.groups import rollup
+from deadletters.base.filters import SOURCES
+from deadletters.base.filters.audit import TARGETS
+from deadletters.base.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY
+from deadletters.base.filters.letters import CAUSES
+from deadletters.base.filters.messages import MESSAGE_STATES
+from deadletters.base.filters.runs import RUN_STATES
+from deadletters.base.labels import get_label
+from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason, format_reason
-from deadletters.policies.defaults import DEFAULT_POLICIES
 from deadletters.recovery.dispatcher import dispatch_run
+from deadletters.triage.groups import rollup
 from queues import wakeups
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry, Destination, SourcePause

@@ -10,10 +10,10 @@ from django.utils import timezone
 from deadletters.admin import policy_terms
 from deadletters.alerts.conditions import CONDITIONS
 from deadletters.common.failures.warnings import CAUGHT_WARNING
-from deadletters.groups import rollup
+from deadletters.lifecycle.policies import apply
 from deadletters.models import AlertRule, DeadLetter, GroupFingerprint, RecoveryPolicy, SourceLimit
-from deadletters.policies import apply
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.groups import rollup
 from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user

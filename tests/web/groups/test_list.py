@@ -8,11 +8,11 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.groups import refingerprint, rollup
-from deadletters.groups.queries import group_rows, listing
-from deadletters.groups.services import change_group
-from deadletters.letters import search, services
 from deadletters.models import FailureGroup, OperatorAction, RecoveryRun, RecoveryStatus, RunState
+from deadletters.triage.groups import refingerprint, rollup
+from deadletters.triage.groups.queries import group_rows, listing
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import search, services
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles, submit_action
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one

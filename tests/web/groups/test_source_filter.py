@@ -8,11 +8,8 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.filters import GroupFilter
-from deadletters.filters.groups import GROUP_SORTS, GROUPED_BY
-from deadletters.groups import rollup
-from deadletters.groups.merging import merge_groups
-from deadletters.groups.queries import listing
+from deadletters.base.filters import GroupFilter
+from deadletters.base.filters.groups import GROUP_SORTS, GROUPED_BY
 from deadletters.models import (
     FailureGroup,
     GroupState,
@@ -22,6 +19,9 @@ from deadletters.models import (
     RunState,
     SourceWorker,
 )
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.merging import merge_groups
+from deadletters.triage.groups.queries import listing
 from deadletters.web.overview import SECTIONS
 from tests.support.api import APIClient
 from tests.support.factories import create_letter, create_run, create_user

@@ -8,9 +8,9 @@ from django.db.migrations.loader import MigrationLoader
 from django.utils import timezone
 
 from deadletters.audit import log
-from deadletters.groups import rollup
-from deadletters.groups.queries.mutes import has_mute
 from deadletters.models import FailureGroup
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.queries.mutes import has_mute
 from tests.support.factories import create_letter
 from tests.support.html import get_text
 

@@ -10,12 +10,12 @@ from django.test import Client
 
 from deadletters.api.tokens import create_token
 from deadletters.audit.descriptions import describe
-from deadletters.core import permissions
-from deadletters.groups import rollup
-from deadletters.letters.actions import ACTIONS, BULK_ACTIONS, TRIAGE_ACTIONS
+from deadletters.base import permissions
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.management.subcommands.triage import FLAGS
 from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters.actions import ACTIONS, BULK_ACTIONS, TRIAGE_ACTIONS
 from tests.support import shell
 from tests.support.admin_rows import admin_url
 from tests.support.bulk import request_confirmation

@@ -2,8 +2,8 @@
 
 import pytest
 
-from deadletters.groups import rollup
 from deadletters.models import Generation
+from deadletters.triage.groups import rollup
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, select
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, LegalHold, OperatorAction, RecoveryStatus
 from queues.masking.text import MASK
 from queues.models import InboxMessage

@@ -9,9 +9,9 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.groups import rollup
+from deadletters.contents.payloads import json_display
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus, RunState
-from deadletters.payloads import json_display
+from deadletters.triage.groups import rollup
 from queues.core.outcomes import FailureReason
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_text, select, select_one

@@ -7,10 +7,10 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.letters import search
-from deadletters.letters.queries import counts, listing
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.templatetags.deadletters import without_module
+from deadletters.triage.letters import search
+from deadletters.triage.letters.queries import counts, listing
 from tests.support.factories import NOON, create_letter
 from tests.support.html import HTMX, get_links, get_text, select, select_one
 from tests.support.listing import get_row_ids, list_ids

@@ -7,15 +7,15 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.filters import Cursor, LetterFilter, SubjectFilter
-from deadletters.groups import rollup
-from deadletters.groups.queries import recent
-from deadletters.letters.queries import listing
-from deadletters.letters.queries.rows import LIST_FIELDS
+from deadletters.base.filters import Cursor, LetterFilter, SubjectFilter
+from deadletters.contents.subjects import listing as subjects
+from deadletters.contents.subjects.queries import count_by_subject, get_subject_key
 from deadletters.models import FailureGroup
 from deadletters.reports import subject_detail
-from deadletters.subjects import listing as subjects
-from deadletters.subjects.queries import count_by_subject, get_subject_key
+from deadletters.triage.groups import rollup
+from deadletters.triage.groups.queries import recent
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.rows import LIST_FIELDS
 from tests.support.factories import NOON
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -13,15 +13,15 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.base.filters import LetterFilter
 from deadletters.common.json_view import WORKER_LIMITS, build_view
-from deadletters.filters import LetterFilter
-from deadletters.groups import refingerprint, rollup
-from deadletters.letters import search
-from deadletters.letters.queries import listing, text_search
+from deadletters.contents.payloads import letters as masked
+from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
-from deadletters.payloads import letters as masked
-from deadletters.reports import export_letters
-from deadletters.subjects.queries import get_subject_key
+from deadletters.reports.exports import letters as export_letters
+from deadletters.triage.groups import refingerprint, rollup
+from deadletters.triage.letters import search
+from deadletters.triage.letters.queries import listing, text_search
 from queues import periodic
 from queues.masking.text import MASK
 from tests.support.api import APIClient

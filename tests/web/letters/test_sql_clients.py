@@ -3,9 +3,9 @@
 import pytest
 from django.db import connection
 
-from deadletters.groups import rollup
-from deadletters.letters import search
 from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters import search
 
 pytestmark = pytest.mark.django_db
 

@@ -11,11 +11,10 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.base.filters import LetterFilter
+from deadletters.contents.subjects import scan
+from deadletters.contents.subjects.fields import guess_subject_type
 from deadletters.erasure.services import erase_subject
-from deadletters.filters import LetterFilter
-from deadletters.groups import rollup
-from deadletters.letters import search
-from deadletters.letters.services import purge_letters, retention
 from deadletters.models import (
     DeadLetter,
     Erasure,
@@ -27,8 +26,9 @@ from deadletters.models import (
     SubjectRule,
 )
 from deadletters.reports.common_attributes import get_report
-from deadletters.subjects import scan
-from deadletters.subjects.fields import guess_subject_type
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters import search
+from deadletters.triage.letters.services import purge_letters, retention
 from queues import periodic
 from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS

@@ -9,12 +9,12 @@ from django.urls import reverse
 
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import SourceKind
-from deadletters.letters.search import update_index
-from deadletters.letters.services import edit
+from deadletters.contents.payloads.patches import Patch, PatchMismatch
+from deadletters.contents.subjects.scan import continue_scan
 from deadletters.models import DeadLetter, SubjectRule
-from deadletters.payloads.patches import Patch, PatchMismatch
 from deadletters.reports.common_attributes import compare
-from deadletters.subjects.scan import continue_scan
+from deadletters.triage.letters.search import update_index
+from deadletters.triage.letters.services import edit
 from queues.masking.text import MASK
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user

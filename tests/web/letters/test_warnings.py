@@ -7,14 +7,12 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
+from deadletters.base.filters.selection import Letters
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors import Batch, ConnectorError
 from deadletters.connectors.importing.importer import store_batch
-from deadletters.filters.selection import Letters
-from deadletters.groups import refingerprint
-from deadletters.letters import services
-from deadletters.letters.services.bulk import bulk_triage
-from deadletters.lifecycle import Decision
+from deadletters.lifecycle.policies.decisions import apply_policies
+from deadletters.lifecycle.rules import Decision
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -24,12 +22,14 @@ from deadletters.models import (
     RecoveryStatus,
     RunKind,
 )
-from deadletters.policies.decisions import apply_policies
 from deadletters.recovery import services as run_services
 from deadletters.recovery import snapshot, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import build_retries
 from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.letters import services
+from deadletters.triage.letters.services.bulk import bulk_triage
 from deadletters.web.recovery import views as run_views
 from queues import Terminal, circuits
 from queues.core.exceptions import NotReady

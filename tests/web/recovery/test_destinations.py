@@ -9,15 +9,15 @@ from django.db import connection
 from django.db.models.fields.json import KT
 
 from deadletters import legacy_warnings
+from deadletters.base.filters.selection import Letters
 from deadletters.connectors.base import Route
 from deadletters.connectors.destinations import refresh
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
-from deadletters.filters.selection import Letters
-from deadletters.letters import services
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.letters import services
 from queues.db import execute
 from queues.models import OutboxMessage
 from tests.support.api import APIClient, get_invalid_fields

@@ -11,13 +11,9 @@ from django.db.models import F
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Letters, Matching
-from deadletters.letters import search
-from deadletters.letters import services as letter_services
-from deadletters.letters.actions import ACTIONS
-from deadletters.letters.services import change_letter
-from deadletters.letters.services.edit import save_version
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Letters, Matching
+from deadletters.contents.payloads.patches import Patch
 from deadletters.models import (
     DeadLetter,
     Occurrence,
@@ -26,7 +22,6 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
-from deadletters.payloads.patches import Patch
 from deadletters.recovery import scheduler, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -34,6 +29,11 @@ from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries.preview import count_identical_calls
 from deadletters.recovery.queries.runs import get_run
 from deadletters.recovery.waits import get_wait
+from deadletters.triage.letters import search
+from deadletters.triage.letters import services as letter_services
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.services import change_letter
+from deadletters.triage.letters.services.edit import save_version
 from queues import NewMessage, send_many
 from queues.conf import conf
 from queues.core.payloads import encode_bytes

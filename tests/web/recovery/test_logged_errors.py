@@ -5,12 +5,12 @@ from datetime import timedelta
 import pytest
 from django.db.models.functions import Now
 
+from deadletters.base.filters import LetterFilter
+from deadletters.base.filters.selection import Matching
 from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING, RESENT_WARNING
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
-from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs

@@ -9,9 +9,9 @@ from django.core.management import call_command
 from django.db import OperationalError, connection
 from django.test.utils import CaptureQueriesContext
 
-from deadletters.groups import rollup
-from deadletters.letters.queries.notes import get_related_notes
 from deadletters.models import DeadLetterSubject, Note, RecoveryStatus
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters.queries.notes import get_related_notes
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import get_letter_group
 from tests.support.html import HTMX, get_form_data, get_text, select, select_one

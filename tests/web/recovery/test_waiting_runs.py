@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from deadletters.groups.refingerprint import update_groups
 from deadletters.models import FailureGroup, RecoveryPolicy, RecoveryRun
+from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.admin_rows import admin_url
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_run, create_user

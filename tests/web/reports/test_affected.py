@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 from django.db import connection
 
-from deadletters.groups import rollup
+from deadletters.contents.subjects import scan
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -20,8 +20,8 @@ from deadletters.models import (
     SubjectRule,
 )
 from deadletters.reports import affected
-from deadletters.subjects import scan
 from deadletters.templatetags.deadletters_subjects import type_noun
+from deadletters.triage.groups import rollup
 from queues.masking.text import MASK
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_links, get_text, select

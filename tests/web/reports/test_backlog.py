@@ -6,12 +6,12 @@ from functools import partial
 import pytest
 from django.utils import timezone
 
-from deadletters.groups import refingerprint
-from deadletters.groups.queries.waits import count_waits
-from deadletters.lifecycle import OPEN, RECOVERED, REDELIVERED
+from deadletters.lifecycle.rules import OPEN, RECOVERED, REDELIVERED
 from deadletters.models import DeadLetter, Occurrence
 from deadletters.reports import backlog
-from tests.db.groups.test_waits import TOMORROW, create_scheduled
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.queries.waits import count_waits
+from tests.db.triage.groups.test_waits import TOMORROW, create_scheduled
 from tests.support.factories import create_letter
 from tests.support.grouping import create_group, get_row_titles
 from tests.support.html import get_links, get_text, select, select_one

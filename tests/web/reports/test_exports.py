@@ -13,10 +13,11 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.core.exceptions import StaleChange
-from deadletters.letters import search
+from deadletters.base.exceptions import StaleChange
 from deadletters.models import DeadLetter, Note, OperatorAction
-from deadletters.reports import export_letters, export_queries
+from deadletters.reports.exports import letters as export_letters
+from deadletters.reports.exports import queries as export_queries
+from deadletters.triage.letters import search
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_invalid_fields
 

@@ -8,9 +8,9 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.groups import refingerprint, rollup
 from deadletters.models import DeadLetter, Generation, ItemState, Occurrence, OperatorAction, RecoveryStatus, RunState
 from deadletters.reports import overview as queries
+from deadletters.triage.groups import refingerprint, rollup
 from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
 from tests.support.factories import NOON, create_letter, create_run

@@ -4,9 +4,9 @@ import pytest
 from django.utils import timezone
 
 from deadletters.alerts import channels
-from deadletters.groups import rollup
 from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, RemoteSource
 from deadletters.reports.setup import SETUP_PERIOD
+from deadletters.triage.groups import rollup
 from tests.support.connectors import configure_memory_connector, create_worker
 from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user

@@ -10,10 +10,10 @@ from django.core.exceptions import PermissionDenied
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from deadletters.groups import rollup
-from deadletters.letters import search, services
 from deadletters.models import FailureGroup, GroupFingerprint, Note, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.reports import subject_detail as queries
+from deadletters.triage.groups import rollup
+from deadletters.triage.letters import search, services
 from queues.core.messages import stream_uuid
 from queues.masking.text import MASK
 from queues.models import Stream

@@ -7,7 +7,7 @@ from django.db import connection, transaction
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.display import visits
+from deadletters.base.display import visits
 from deadletters.models import OperatorAction
 from tests.support.factories import PASSWORD
 from tests.support.grouping import create_group

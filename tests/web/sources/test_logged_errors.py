@@ -6,9 +6,9 @@ import shlex
 import pytest
 
 from deadletters.client.storage.capture import Options
-from deadletters.groups.refingerprint import update_groups
 from deadletters.models import FailureGroup
 from deadletters.reports.logged_errors import list_logged_errors
+from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.html import get_text, select, select_one
 from tests.support.protocol import RemoteWorker
 

@@ -22,7 +22,6 @@ from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector, load_all_connectors
 from deadletters.connectors.remote import services
 from deadletters.connectors.remote.tokens import authenticate
-from deadletters.letters.services import recover
 from deadletters.models import (
     AlertRule,
     DeadLetter,
@@ -33,6 +32,7 @@ from deadletters.models import (
     SourceWorker,
 )
 from deadletters.reports.fleets import MAX_LISTED
+from deadletters.triage.letters.services import recover
 from tests.support.connectors import build_message, configure_memory_connector, create_worker
 from tests.support.factories import create_user
 from tests.support.html import HTMX, get_form_data, get_text, select, select_one

@@ -9,10 +9,10 @@ from django.utils import timezone
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, ConnectorError
 from deadletters.connectors.importing.importer import run_import
-from deadletters.groups.refingerprint import update_groups
-from deadletters.letters.search import update_index
 from deadletters.models import ConnectorState, FailureGroup
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.letters.search import update_index
 from queues import Subject
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.db.models.functions import Now
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import NewMessage, Subject, Terminal, attribute, handles, send, send_many
 from queues.core.outcomes import Cause

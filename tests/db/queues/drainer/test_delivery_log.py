@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import Delay, Terminal
 from queues.core.sources import SHORT_NAMES

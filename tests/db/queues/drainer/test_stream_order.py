@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 from django.db import connection, transaction
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import Delay, Terminal
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.core.transitions import RecoverResult, recover
+from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import Terminal, append_event, send
 from queues.core.outcomes import Cause

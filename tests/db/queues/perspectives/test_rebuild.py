@@ -7,7 +7,7 @@ from asgiref.sync import sync_to_async
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection, transaction
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import Terminal, append_event, projects
 from queues.conf import UNVERSIONED

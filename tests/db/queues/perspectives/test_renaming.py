@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Disposition
 from queues import Terminal, append_event, handles, on_dead_letter, send
 from queues.checks import check_subscriptions

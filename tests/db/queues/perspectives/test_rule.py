@@ -14,7 +14,7 @@ from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from queues import Terminal, append_event
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES

@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import pytest
 
-from deadletters.core.transitions import recover
+from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed
 from queues.core.sources import OUTBOX, Queue

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from django.db import transaction
 
-from deadletters.core.transitions import RecoverResult, recover
+from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import InvalidMessage, handles, publish
 from queues.conf import conf

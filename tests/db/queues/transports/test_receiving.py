@@ -14,7 +14,7 @@ from django.db import OperationalError
 from kombu import Connection, Exchange, Producer
 from msgpack import packb
 
-from deadletters.core.transitions import RecoverResult, recover
+from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import handles, publish, receiving
 from queues.core.messages import stream_uuid

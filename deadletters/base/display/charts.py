@@ -1,0 +1,302 @@
+"""Layout of the stacked bar charts rendered by `components/chart.html`.
+
+Horizontal coordinates are percentages, so a chart fills any width without scaling its labels. Vertical coordinates are
+pixels from the top. Both are strings because templates would localize numbers.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from itertools import accumulate, count, pairwise
+
+from django.utils.translation import gettext as _
+
+from deadletters.base.display import dates
+from deadletters.base.labels import format_time_unit
+
+MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
+
+Bucket = tuple[datetime, str, int]
+"""The start of a time interval, a series and its count."""
+
+MAX_SERIES = 5
+"""The number of series shown separately. Smaller series are merged into OTHERS."""
+OTHERS = "others"
+
+# Space above and below the bars for the axis labels, in pixels.
+MARGIN_BOTTOM = 18
+MARGIN_TOP = 8
+
+_MAX_Y_TICKS = 4
+_MAX_X_TICKS = 7
+_TICK_INTERVALS = (
+    *(timedelta(minutes=minutes) for minutes in (1, 5, 10, 15, 30)),
+    *(timedelta(hours=hours) for hours in (1, 2, 3, 6, 12)),
+    *(timedelta(days=days) for days in (1, 2, 7, 14, 30)),
+)
+_SI_PREFIXES = ((10**12, "T"), (10**9, "G"), (10**6, "M"), (10**3, "k"))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Mark:
+    """An event to mark with a vertical line, such as a deployment."""
+
+    at: datetime
+    label: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Axis:
+    """A time axis of `steps` intervals of length `step`, in the wall-clock time of the zone of `start`."""
+
+    start: datetime
+    step: timedelta
+    steps: int
+
+    def at(self, index: int) -> datetime:
+        """Return the start of an interval."""
+        return self.start + index * self.step
+
+    def offset(self, at: datetime) -> timedelta:
+        """Return the wall-clock time from the start of the axis to `at`."""
+        return at.astimezone(self.start.tzinfo) - self.start
+
+    @property
+    def span(self) -> timedelta:
+        return self.steps * self.step
+
+
+@dataclass(frozen=True, kw_only=True)
+class Segment:
+    """One series' part of a bar. `index` selects its colour and fill pattern."""
+
+    series: str
+    index: int
+    count: int
+    y: str
+    height: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Bar:
+    """The bar for one interval. `segments` run from bottom to top; `label` is the tooltip."""
+
+    at: datetime
+    x: str
+    width: str
+    total: int
+    label: str
+    segments: Sequence[Segment]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Tick:
+    """The label of an axis or a `Mark`, and its coordinate."""
+
+    position: str
+    label: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class BarChart:
+    """A laid-out chart.
+
+    `top` and `bottom` bound the plot area. `series` holds the legend labels by `Segment.index`, `zone` is the
+    abbreviated time zone of the x axis, and `summary` is the text alternative.
+    """
+
+    height: int
+    top: str
+    bottom: str
+    bars: Sequence[Bar]
+    series: Sequence[str]
+    y_ticks: Sequence[Tick]
+    x_ticks: Sequence[Tick]
+    marks: Sequence[Tick]
+    zone: str
+    total: int
+    summary: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Scale:
+    """Converts times and counts to coordinates. `top_count` is the value of the highest y tick."""
+
+    axis: Axis
+    height: int
+    top_count: int
+
+    @property
+    def bottom(self) -> int:
+        return self.height - MARGIN_BOTTOM
+
+    def x(self, at: datetime) -> float:
+        return 100 * (self.axis.offset(at) / self.axis.span)
+
+    def bar_height(self, number: int) -> float:
+        """Return the height of a bar. Any non-zero count is at least one unit high."""
+        return max(number / self.top_count * (self.bottom - MARGIN_TOP), 1.0 if number else 0.0)
+
+
+def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks: Iterable[Mark] = ()) -> BarChart:
+    """Lay out a chart. Buckets in the same interval are summed; buckets and marks outside the axis are ignored."""
+    series, merged = _limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
+    totals = [sum(counts.values()) for counts in merged]
+    y_ticks = _get_y_values(max(totals, default=0))
+    scale = _Scale(axis=axis, height=height, top_count=y_ticks[-1])
+    return BarChart(
+        height=height,
+        top=_format_number(MARGIN_TOP),
+        bottom=_format_number(scale.bottom),
+        bars=[_build_bar(step_index, counts, series, scale) for step_index, counts in enumerate(merged)],
+        series=[_get_series_label(name) for name in series],
+        y_ticks=[
+            Tick(position=_format_number(scale.bottom - scale.bar_height(n)), label=_abbreviate(n)) for n in y_ticks
+        ],
+        x_ticks=_build_x_ticks(scale),
+        marks=_build_mark_lines(marks, scale),
+        zone=f"{axis.start:%Z}",
+        total=sum(totals),
+        summary=_summarize(totals, axis),
+    )
+
+
+def _sum_by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]]:
+    by_step: list[Counter[str]] = [Counter() for _ in range(axis.steps)]
+    for at, name, number in buckets:
+        step_index = axis.offset(at) // axis.step
+        if 0 <= step_index < axis.steps and number > 0:
+            by_step[step_index][name] += number
+    return by_step
+
+
+def _limit_series(steps: Sequence[Counter[str]], limit: int) -> tuple[list[str], list[Counter[str]]]:
+    """Keep the `limit` largest series and merge the rest into OTHERS.
+
+    Returns:
+        The series names in order of first appearance with OTHERS last, and the merged counts of each step.
+    """
+    totals = sum(steps, Counter())
+    largest = dict(totals.most_common(limit))
+    names = [name for name in totals if name in largest]
+    if len(totals) > limit and OTHERS not in names:
+        names.append(OTHERS)
+    merged: list[Counter[str]] = [Counter() for _step in steps]
+    for counts, merged_counts in zip(steps, merged, strict=True):
+        for name, number in counts.items():
+            merged_counts[name if name in largest else OTHERS] += number
+    return names, merged
+
+
+def _get_series_label(name: str) -> str:
+    """Return the display name of a series."""
+    return _("others") if name == OTHERS else name
+
+
+def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], scale: _Scale) -> Bar:
+    at, total = scale.axis.at(step_index), counts.total()
+    left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
+    gap = (right - left) / 6
+    visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
+    subtotals = accumulate((number for *_, number in visible), initial=0)
+    heights = [subtotal / (total or 1) * scale.bar_height(total) for subtotal in subtotals]
+    segments = [
+        Segment(
+            series=name,
+            index=index,
+            count=number,
+            y=_format_number(scale.bottom - above),
+            height=_format_number(above - below),
+        )
+        for (index, name, number), (below, above) in zip(visible, pairwise(heights), strict=True)
+    ]
+    breakdown = ", ".join(f"{name} {number:,}" for _, name, number in visible)
+    label = f"{_format_time(at, scale.axis)}: {total:,}" + (f" ({breakdown})" if len(visible) > 1 else "")
+    return Bar(
+        at=at,
+        x=_format_number(left),
+        width=_format_number(right - left - gap),
+        total=total,
+        label=label,
+        segments=segments,
+    )
+
+
+def _build_mark_lines(marks: Iterable[Mark], scale: _Scale) -> Sequence[Tick]:
+    end = scale.axis.start + scale.axis.span
+    visible = sorted((mark for mark in marks if scale.axis.start <= mark.at < end), key=lambda mark: mark.at)
+    return [
+        Tick(
+            position=_format_number(scale.x(mark.at)),
+            label=f"{mark.label}, {dates.format_with_utc(mark.at, scale.axis.start.tzinfo)}",
+        )
+        for mark in visible
+    ]
+
+
+def _get_y_values(peak: int) -> Sequence[int]:
+    """Return tick values from 0 to at least `peak`, spaced by 1, 2 or 5 times a power of ten."""
+    candidates = (factor * 10**power for power in count() for factor in (1, 2, 5))
+    step = next(size for size in candidates if size * _MAX_Y_TICKS >= peak)
+    last = max(-(-peak // step), 1)
+    return [step * number for number in range(last + 1)]
+
+
+def _build_x_ticks(scale: _Scale) -> Sequence[Tick]:
+    """Return up to _MAX_X_TICKS labels at round times. An axis longer than two days is labelled with dates."""
+    axis = scale.axis
+    interval = _get_tick_interval(axis)
+    date_format = "%m-%d" if interval >= DAY else "%H:%M"
+    epoch = datetime(1970, 1, 1, tzinfo=axis.start.tzinfo)
+    starts = [axis.at(step_index) for step_index in range(axis.steps)]
+    return [
+        Tick(position=_format_number(scale.x(at)), label=at.strftime(date_format))
+        for at in starts
+        if (at - epoch) // axis.step % (interval // axis.step) == 0
+    ]
+
+
+def _get_tick_interval(axis: Axis) -> timedelta:
+    minimum = max(axis.step, DAY if axis.span > 2 * DAY else axis.step)
+    candidates = (
+        interval for interval in _TICK_INTERVALS if interval >= minimum and interval * _MAX_X_TICKS >= axis.span
+    )
+    return next(candidates, max(axis.span, axis.step))
+
+
+def _summarize(totals: Sequence[int], axis: Axis) -> str:
+    """Return the text alternative for a chart, such as "340 in the last 24 h, 120 of them at 03:00 UTC"."""
+    span = _format_span(axis.span)
+    peak = max(totals, default=0)
+    if not peak:
+        return _("none in the last %(span)s") % {"span": span}
+    at = _format_time(axis.at(totals.index(peak)), axis)
+    values = {"total": f"{sum(totals):,}", "span": span, "peak": f"{peak:,}", "at": at}
+    if peak == sum(totals):
+        return _("%(total)s in the last %(span)s, at %(at)s") % values
+    return _("%(total)s in the last %(span)s, %(peak)s of them at %(at)s") % values
+
+
+def _format_span(span: timedelta) -> str:
+    if span < HOUR:
+        return format_time_unit(span // timedelta(minutes=1), "min")
+    return format_time_unit(span // HOUR, "h") if span < 2 * DAY else format_time_unit(span // DAY, "d")
+
+
+def _format_time(at: datetime, axis: Axis) -> str:
+    if axis.step >= DAY:
+        return f"{at:%Y-%m-%d}"
+    return dates.format_with_utc(at, axis.start.tzinfo, "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M")
+
+
+def _format_number(value: float) -> str:
+    return f"{value:.2f}".rstrip("0").rstrip(".") if value else "0"
+
+
+def _abbreviate(number: int) -> str:
+    """Abbreviate a large tick value, such as 20000 to "20k"."""
+    if number < 10_000:
+        return f"{number:,}"
+    size, unit = next((size, unit) for size, unit in _SI_PREFIXES if number >= size)
+    return f"{_format_number(number / size)}{unit}"

@@ -1,0 +1,69 @@
+"""List filters, shared by the dashboard, the command line and recovery runs.
+
+A filter is an immutable value that `ListFilter.parse()` builds from query parameters, using a Django form.
+
+To add a filter parameter, for example to the list of dead letters:
+
+1. Declare it on the filter class, here `LetterFilter` in `letters.py`:
+
+       region: str = term(TextField(label=_("Region"), help_text=_("Region that sent the message")))
+
+   That provides the URL parameter, validation, the filter chip and, for dead letters, the `region:` search key and
+   the `--region` command-line option. The field classes are in `fields.py`.
+2. Apply `filters.region` to the queryset, here in `deadletters/triage/letters/queries/`.
+
+To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and return a `CursorPage` from the query.
+"""
+
+from deadletters.base.filters.audit import AuditFilter
+from deadletters.base.filters.base import SIZES, ListFilter
+from deadletters.base.filters.fields import parse_uuid
+from deadletters.base.filters.groups import GroupFilter
+from deadletters.base.filters.letters import (
+    DISPOSITIONS,
+    SOURCES,
+    STATUSES,
+    LetterFilter,
+    get_source_table,
+    reason_name,
+)
+from deadletters.base.filters.messages import InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter, StreamFilter
+from deadletters.base.filters.pagination import (
+    CountCursor,
+    Cursor,
+    CursorPage,
+    ItemCursor,
+    NumberedCursor,
+    StreamCursor,
+)
+from deadletters.base.filters.runs import ItemFilter, RunFilter
+from deadletters.base.filters.subjects import AffectedFilter, SubjectFilter
+
+__all__ = [
+    "DISPOSITIONS",
+    "SIZES",
+    "SOURCES",
+    "STATUSES",
+    "AffectedFilter",
+    "AuditFilter",
+    "CountCursor",
+    "Cursor",
+    "CursorPage",
+    "GroupFilter",
+    "InboxFilter",
+    "ItemCursor",
+    "ItemFilter",
+    "LetterFilter",
+    "ListFilter",
+    "MessageFilter",
+    "NumberedCursor",
+    "OutboxFilter",
+    "PerspectiveFilter",
+    "RunFilter",
+    "StreamCursor",
+    "StreamFilter",
+    "SubjectFilter",
+    "get_source_table",
+    "parse_uuid",
+    "reason_name",
+]

@@ -1,0 +1,266 @@
+"""Base classes for list filters, and the form that validates their parameters."""
+
+import dataclasses
+from collections.abc import Mapping
+from copy import deepcopy
+from dataclasses import dataclass, replace
+from datetime import datetime
+from functools import cache
+from typing import Any, ClassVar, Self
+from urllib.parse import urlencode
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.utils.datastructures import MultiValueDict
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.filters.fields import (
+    MAX_NAME,
+    MAX_TEXT,
+    ChoiceField,
+    EndTimeField,
+    TextField,
+    TimeField,
+    parse_time,
+    parse_uuid,
+)
+from deadletters.base.filters.pagination import AnyCursor, Cursor
+from queues.masking.text import mask_text
+
+SIZES = (25, 50, 100)
+DEFAULT_SIZE = 50
+EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner", "subject_type")
+"""The terms that queries compare with a whole value that is stored unmasked."""
+
+
+def term(form_field: TextField) -> Any:
+    """Declare a filter attribute that narrows the list. The default, an empty string, matches every row."""
+    return dataclasses.field(default="", metadata={"form_field": form_field, "is_term": True})
+
+
+def option(form_field: TextField, *, default: str) -> Any:
+    """Declare a filter attribute that only changes how the list is displayed, such as its sort order."""
+    return dataclasses.field(default=default, metadata={"form_field": form_field})
+
+
+class FilterForm(forms.Form):
+    """Validates query parameters against the fields that a `ListFilter` subclass declares.
+
+    Unlike an ordinary form, it rejects unknown and repeated parameters. Filters select the letters to recover or
+    purge, so ignoring a typo such as `?tpye=x` would select every letter.
+    """
+
+    size = ChoiceField({str(size): size for size in SIZES}, label=_("Page size"))
+    after = TextField(label=_("Page"), max_length=MAX_NAME + MAX_TEXT)
+
+    def __init__(self, filter_class: type["ListFilter"], params: Mapping[str, Any]) -> None:
+        self.filter_class = filter_class
+        self.params: MultiValueDict[str, str] = MultiValueDict()
+        for name in params:
+            for value in params.getlist(name) if isinstance(params, MultiValueDict) else [params[name]]:
+                self.params.appendlist(filter_class.aliases.get(name, name), value)
+        super().__init__(self.params, label_suffix="")
+        self.fields.update(deepcopy(filter_class.get_form_fields()))
+
+    def clean(self) -> None:
+        if unknown := sorted(set(self.params) - set(self.fields)):
+            message = _("Unknown filter “%(names)s”. Available filters: %(available)s.")
+            params = {"names": ", ".join(unknown)[:MAX_TEXT], "available": ", ".join(sorted(self.fields))}
+            self.add_error(None, ValidationError(message, code="unknown", params=params))
+
+        for name in self.fields:
+            if len(self.params.getlist(name)) > 1:
+                self.add_error(name, ValidationError(_("This filter is given more than once."), code="repeated"))
+
+        if after := self.cleaned_data.get("after"):
+            try:
+                self.cleaned_data["after"] = self.filter_class.get_cursor_class(self.cleaned_data).parse(after)
+            except ValidationError as error:
+                self.add_error("after", error)
+
+    def clean_size(self) -> int:
+        return int(self.cleaned_data["size"] or DEFAULT_SIZE)
+
+    def get_filter(self) -> Any:
+        """Return an instance of the filter class.
+
+        Raises:
+            ValidationError: All errors, by parameter name. Each message starts with the label of its field, so
+                `error.messages` can be shown without the form.
+        """
+        if self.is_valid():
+            return self.filter_class(**{name: value for name, value in self.cleaned_data.items() if value})
+        labelled = {}
+        for name, errors in self.errors.as_data().items():
+            prefix = f"{self.fields[name].label}: " if name in self.fields else ""
+            labelled[name] = [ValidationError(prefix + error.messages[0], code=error.code) for error in errors]
+        raise ValidationError(labelled)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Chip:
+    """An active filter term, for display.
+
+    Attributes:
+        name: The query parameter, such as "status".
+        label: The translated field label, such as "Status".
+        value: The human-readable value, such as "Given up". It is not masked.
+        remove_url: Relative URL ("?type=...") of the first page of the list without this term.
+    """
+
+    name: str
+    label: str
+    value: str
+    remove_url: str
+
+    def __str__(self) -> str:
+        return f"{self.label}: {self.value}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ListFilter:
+    """The rows and the page that a list shows. Subclasses declare parameters with `term()` and `option()`.
+
+    Use `parse()` for user input. The constructor checks the format of values, but neither normalizes them nor limits
+    their length.
+
+    Attributes:
+        after: Cursor of the last row of the previous page, or None for the first page.
+        size: Rows per page.
+    """
+
+    after: AnyCursor | None = None
+    size: int = DEFAULT_SIZE
+
+    title: ClassVar[Any]
+    unfiltered_title: ClassVar[Any]
+    cursor_class: ClassVar[type[AnyCursor]] = Cursor
+    aliases: ClassVar[Mapping[str, str]] = {}
+    """Alternative parameter names, as `{alias: name}`."""
+
+    def __post_init__(self) -> None:
+        # A query would treat a malformed ID as absent and match every row.
+        for name, form_field in self.get_form_fields().items():
+            form_field.validate(getattr(self, name))
+
+    @classmethod
+    def parse(cls, params: Mapping[str, Any]) -> Self:
+        """Build a filter from a QueryDict or a dict of strings. Blank values are ignored.
+
+        Raises:
+            ValidationError: Parameters are unknown, repeated or invalid. See `FilterForm.get_filter()`.
+        """
+        filters: Self = FilterForm(cls, params).get_filter()
+        return filters
+
+    @classmethod
+    @cache
+    def get_form_fields(cls) -> Mapping[str, TextField]:
+        """Return the form fields of all terms and options, by parameter name."""
+        return {field.name: field.metadata["form_field"] for field in dataclasses.fields(cls) if field.metadata}
+
+    @classmethod
+    @cache
+    def get_term_fields(cls) -> Mapping[str, TextField]:
+        """Return the form fields of the terms, by parameter name, in display order."""
+        fields = dataclasses.fields(cls)
+        return {field.name: field.metadata["form_field"] for field in fields if field.metadata.get("is_term")}
+
+    @classmethod
+    def get_cursor_class(cls, _cleaned_data: Mapping[str, Any]) -> type[AnyCursor]:
+        """Return the class that parses `after`. Override this if it depends on the sort order."""
+        return cls.cursor_class
+
+    @property
+    def terms(self) -> dict[str, str]:
+        """The active terms, as `{parameter: value}`."""
+        return {name: value for name in self.get_term_fields() if (value := getattr(self, name))}
+
+    @property
+    def is_empty(self) -> bool:
+        """True if the filter matches every row."""
+        return not self.terms
+
+    @property
+    def names_secret(self) -> bool:
+        """True if an exact term has a value that pages would mask.
+
+        Such a filter must match nothing, without reading any row, because a match would confirm a guess. Any other
+        value can equal only a stored value that pages show in full.
+        """
+        values = [getattr(self, name, "") for name in EXACT_TERMS]
+        if not parse_uuid(stream := getattr(self, "stream", "")):  # Pages never mask a stream's ID.
+            values.append(stream)
+        return any(mask_text(value) != value for value in values if value)
+
+    def query(self, **changes: str) -> str:
+        """Return the canonical query string, without "?".
+
+        `changes` override parameters, and an empty value removes one. The result selects the first page unless
+        `changes` includes `after`.
+        """
+        params = {}
+        for name in (*self.get_term_fields(), *self.get_form_fields(), "size"):
+            value, default = getattr(self, name), getattr(type(self), name)
+            params[name] = "" if value == default else value
+        return urlencode({name: value for name, value in (params | changes).items() if value})
+
+    def chips(self, display_values: Mapping[str, str] | None = None) -> list[Chip]:
+        """Return a chip for each active term.
+
+        Args:
+            display_values: Text to show instead of a value, by parameter name, such as a group's title for its ID.
+        """
+        fields = self.get_term_fields()
+        return [
+            Chip(
+                name=name,
+                label=str(fields[name].label),
+                value=(display_values or {}).get(name) or fields[name].display(value),
+                remove_url="?" + self.query(**{name: ""}),
+            )
+            for name, value in self.terms.items()
+        ]
+
+    def describe(self, display_values: Mapping[str, str] | None = None) -> str:
+        """Return an unmasked summary such as "Dead letters (Status: Open, Owner: ann)". See `chips()`."""
+        if self.is_empty:
+            return str(self.unfiltered_title)
+        return f"{self.title} ({', '.join(map(str, self.chips(display_values)))})"
+
+
+@dataclass(frozen=True, kw_only=True)
+class TimeRangeFilter(ListFilter):
+    """A filter with a time range, which includes `since` and excludes `until`."""
+
+    since: str = term(TimeField(label=_("Since"), help_text=_("Start of the time range, such as 24h or 2026-01-31")))
+    until: str = term(
+        EndTimeField(label=_("Until"), help_text=_("End of the time range, such as 24h, or its last day"))
+    )
+
+    @classmethod
+    @cache
+    def get_term_fields(cls) -> Mapping[str, TextField]:
+        """List the time range after the terms of the subclass."""
+        fields = dict(super().get_term_fields())
+        time_range = {name: fields.pop(name) for name in ("since", "until")}
+        return fields | time_range
+
+    def times(self, now: datetime) -> tuple[datetime | None, datetime | None]:
+        """Return `(since, until)` as datetimes, with None for an open end. Ages count back from `now`."""
+        return (
+            parse_time(self.since, now) if self.since else None,
+            parse_time(self.until, now) if self.until else None,
+        )
+
+    def with_absolute_times(self, now: datetime) -> Self:
+        """Return a copy whose range no longer moves with the clock."""
+        since, until = (time.isoformat() if time else "" for time in self.times(now))
+        return replace(self, since=since, until=until)
+
+    def frozen_at(self, now: datetime) -> Self:
+        """Return a first-page copy with an absolute time range that ends by `now`, so later rows never match."""
+        since, until = self.times(now)
+        return replace(
+            self, after=None, since=since.isoformat() if since else "", until=min(until or now, now).isoformat()
+        )

@@ -1,0 +1,64 @@
+"""Autocompletion of the last token of a search. Values from the database come from `reports.autocomplete`."""
+
+import re
+from dataclasses import dataclass
+
+from django.core.exceptions import ValidationError
+
+from deadletters.base.filters.search import KEYS, SEARCH_FIELDS, format_term, tokenize
+
+# Starting only at a token boundary or a quote keeps the search linear.
+_LAST_TOKEN = re.compile(r'(?:(?<![^\s"])|(?="))(?:(?P<key>[a-z_]{1,40}):)?(?:"(?P<quoted>[^"]*)|(?P<bare>[^\s"]*))$')
+
+
+@dataclass(frozen=True, kw_only=True)
+class PartialToken:
+    """The token that the user is typing.
+
+    Attributes:
+        key: The filter parameter, or "" until a known key and its colon have been typed.
+        text: The text after the key, or the whole token if there is no key.
+        start: Offset of the token in the search.
+    """
+
+    key: str
+    text: str
+    start: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Suggestion:
+    """Replacement text for the last token. `is_complete` is False if the user still has to add a value."""
+
+    text: str
+    description: str
+    is_complete: bool
+
+
+def get_last_token(search: str) -> PartialToken:
+    """Return the possibly empty token at the end of a search."""
+    match = _LAST_TOKEN.search(search)
+    if match is None:
+        return PartialToken(key="", text="", start=len(search))
+    if match["key"] and match["key"] not in KEYS:
+        return PartialToken(key="", text=match[0], start=match.start())
+    text = match["bare"] if match["quoted"] is None else match["quoted"]
+    return PartialToken(key=KEYS.get(match["key"], ""), text=text, start=match.start())
+
+
+def suggest_keys(search: str, token: PartialToken) -> list[Suggestion]:
+    """Suggest keys whose name or alias starts with the token, except those used earlier in the search."""
+    try:
+        used = {KEYS.get(key) for key, _value in tokenize(search[: token.start])}
+    except ValidationError:
+        used = set()
+    names = dict.fromkeys(name for key, name in KEYS.items() if key.startswith(token.text) and name not in used)
+    return [
+        Suggestion(text=f"{name}:", description=str(SEARCH_FIELDS[name].help_text), is_complete=False) for name in names
+    ]
+
+
+def suggest_value(key: str, value: str, description: str = "") -> Suggestion:
+    """Suggest `key:value`. A subject type such as `order:` is incomplete, because it still needs an ID."""
+    is_subject_type = key == "subject" and value.endswith(":")
+    return Suggestion(text=format_term(key, value), description=description, is_complete=not is_subject_type)

@@ -1,0 +1,235 @@
+"""Filter for the list of dead letters."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from difflib import get_close_matches
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.utils.functional import lazy
+from django.utils.text import capfirst
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.filters.base import TimeRangeFilter, term
+from deadletters.base.filters.fields import (
+    MAX_NAME,
+    MAX_TEXT,
+    UNASSIGNED,
+    ChoiceField,
+    IdField,
+    OwnerField,
+    PatternField,
+    StreamField,
+    TextField,
+    parse_uuid,
+)
+from deadletters.base.filters.pagination import Cursor
+from deadletters.base.labels import get_label, get_reason_title
+from deadletters.common.failures.reasons import SOURCE_REASONS
+from deadletters.models import HoldReason
+from queues.core.messages import find_stream_ids
+from queues.core.outcomes import Cause, FailureReason
+from queues.masking.text import mask_subject
+
+# These map the values used in URLs and searches to the values stored in `wh_dead_letters`.
+STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4, "redelivered": 5}
+DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}
+SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events", "broker": "broker"}
+CAUSES = {cause.value: cause for cause in Cause}
+REASONS = {
+    **{reason.name.lower(): int(reason) for reason in FailureReason},
+    **{name: int(reason.failure_reason) for name, reason in SOURCE_REASONS.items()},
+}
+
+OTHER_SOURCES = "other"
+"""The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
+
+HOLDS = dict(HoldReason.choices)
+AGAIN = {"yes": _("Yes")}
+SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
+
+
+def reason_name(number: int) -> str:
+    """Return the filter value for a stored failure reason: its name, or its number if it has no name."""
+    try:
+        return FailureReason(number).name.lower()
+    except ValueError:
+        return str(number)
+
+
+class CodeField(ChoiceField):
+    """A choice among codes such as `given_up`, labelled as elsewhere in the dashboard."""
+
+    def __init__(self, codes: Mapping[str, object], **kwargs: Any) -> None:
+        super().__init__({code: capfirst(lazy(get_label, str)(code)) for code in codes}, **kwargs)
+
+
+class FailureReasonField(ChoiceField):
+    """A failure reason, written as `reason_name()` returns it, or a key of `SOURCE_REASONS`."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        super().__init__({name: lazy(get_reason_title, str)(name) for name in REASONS}, **kwargs)
+
+    def validate(self, value: str) -> None:
+        is_unnamed_number = re.fullmatch(r"-?[0-9]{1,9}", value) and reason_name(int(value)) == value
+        if value and value not in REASONS and not is_unnamed_number:
+            matches = get_close_matches(value[:MAX_TEXT], REASONS, n=1)
+            raise ValidationError(
+                _("“%(value)s” is not a failure reason. Try %(suggestion)s."),
+                code="invalid_choice",
+                params={"value": value[:MAX_TEXT], "suggestion": matches[0] if matches else "validation_error"},
+            )
+
+
+class SourceField(TextField):
+    """A key of `SOURCES`, `OTHER_SOURCES`, or a source name stored by another program."""
+
+    suggestions = (*SOURCES, OTHER_SOURCES)
+
+    def validate(self, value: str) -> None:
+        for name, table in SOURCES.items():
+            if value == table and value != name:
+                message = _("Use “%(name)s” instead of “%(table)s”.")
+                raise ValidationError(message, code="invalid", params={"name": name, "table": table})
+
+    def display(self, value: str) -> str:
+        return str(capfirst(get_label(value))) if value in self.suggestions else value
+
+
+class SingleSourceField(SourceField):
+    """Exactly one source, for figures that are counted by source."""
+
+    def validate(self, value: str) -> None:
+        super().validate(value)
+        if value == OTHER_SOURCES:
+            raise ValidationError(_("Enter the name of one source."), code="invalid")
+
+
+def get_source_table(source: str) -> str | None:
+    """Return the stored value of a `source` parameter, or None unless it selects exactly one source."""
+    return None if source == OTHER_SOURCES else SOURCES.get(source, source) or None
+
+
+@dataclass(frozen=True, kw_only=True)
+class LetterFilter(TimeRangeFilter):
+    """Selects dead letters. `since` and `until` apply to the time at which a letter was dead-lettered."""
+
+    after: Cursor | None = None
+    status: str = term(CodeField(STATUSES, label=_("Status"), help_text=_("Recovery status")))
+    again: str = term(ChoiceField(AGAIN, label=_("Failed again"), help_text=_("Failed again after a recovery")))
+    disposition: str = term(CodeField(DISPOSITIONS, label=_("Decision"), help_text=_("Decision made by an operator")))
+    hold: str = term(ChoiceField(HOLDS, label=_("Hold reason"), help_text=_("Why the system holds the letter")))
+    owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))
+    type: str = term(TextField(label=_("Type"), help_text=_("Message type"), max_length=MAX_NAME))
+    reason: str = term(FailureReasonField(label=_("Reason"), help_text=_("Failure reason")))
+    cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the queue stopped retrying")))
+    source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
+    destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
+    perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
+    stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME, help_text=_("Stream name or ID")))
+    subject: str = term(
+        PatternField(
+            r"[^:]*:.*",
+            label=_("Subject"),
+            help_text=_("Business object, as type:id"),
+            max_length=2 * MAX_NAME + 1,
+            error_messages={"invalid": _("Enter a subject as type:id, for example order:42.")},
+        )
+    )
+    group: str = term(IdField(label=_("Group"), help_text=_("Group ID")))
+    fingerprint: str = term(
+        PatternField(
+            r"[0-9a-f]{16}",
+            label=_("Fingerprint"),
+            help_text=_("Error fingerprint"),
+            error_messages={"invalid": _("Enter 16 characters from 0-9 and a-f.")},
+        )
+    )
+    generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the message failed")))
+    logged_warning_in: str = term(
+        IdField(label=_("Logged a warning in run"), help_text=_("Run whose recovery logged a warning"))
+    )
+    payload: str = term(TextField(label=_("Payload"), help_text=_("Text in the payload"), min_length=3))
+    attribute: str = term(
+        PatternField(
+            r"!(payload|arguments|header)[.\[][^=]+|(payload|arguments|header)[.\[=].+",
+            label=_("Attribute"),
+            help_text=_("Field of the payload, such as payload.country=CH"),
+            error_messages={
+                "invalid": _("Enter payload.field=value, arguments.name=value, header.name=value or !payload.field.")
+            },
+        )
+    )
+    searchable: str = term(
+        ChoiceField(SEARCHABLE, label=_("Searchable"), help_text=_("Whether the whole payload can be searched"))
+    )
+    q: str = term(TextField(label=_("Text"), help_text=_("Error text or an ID")))
+
+    title = _("Dead letters")
+    unfiltered_title = _("All dead letters")
+    aliases = {"state": "status", "build": "generation", "decision": "disposition"}
+
+    @property
+    def reads_payloads(self) -> bool:
+        """True if the filter reads the stored payload of each letter that the other terms select."""
+        return bool(self.payload or self.attribute or self.searchable)
+
+    @property
+    def search_text(self) -> str:
+        """The text to search for in errors and types. It is empty if `q` is an ID."""
+        return "" if self.exact_id else self.q
+
+    @property
+    def names_secret(self) -> bool:
+        subject = self.subject_pair
+        return super().names_secret or (subject is not None and mask_subject(*subject) != subject[1])
+
+    @property
+    def reason_number(self) -> int | None:
+        """The stored value of `reason`."""
+        return int(REASONS.get(self.reason, self.reason)) if self.reason else None
+
+    @property
+    def disposition_number(self) -> int | None:
+        """The stored value of `disposition`."""
+        return DISPOSITIONS.get(self.disposition)
+
+    @property
+    def is_other_source(self) -> bool:
+        """True if the filter selects every source that is not in `SOURCES`."""
+        return self.source == OTHER_SOURCES
+
+    @property
+    def source_table(self) -> str | None:
+        """The stored value of `source`, or None unless the filter selects exactly one source."""
+        return get_source_table(self.source)
+
+    @property
+    def is_unassigned(self) -> bool:
+        """True if the filter selects unassigned letters."""
+        return self.owner == UNASSIGNED
+
+    @property
+    def subject_pair(self) -> tuple[str, str] | None:
+        """The subject as `(type, id)`. Only the ID may contain colons."""
+        subject_type, colon, subject_id = self.subject.partition(":")
+        return (subject_type, subject_id) if colon else None
+
+    @property
+    def group_id(self) -> UUID | None:
+        return parse_uuid(self.group)
+
+    @property
+    def logged_warning_run_id(self) -> UUID | None:
+        return parse_uuid(self.logged_warning_in)
+
+    @property
+    def stream_ids(self) -> list[UUID]:
+        return find_stream_ids(self.stream)
+
+    @property
+    def exact_id(self) -> UUID | None:
+        """The search text as a UUID, or None if it is ordinary text."""
+        return parse_uuid(self.q)

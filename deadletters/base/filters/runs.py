@@ -1,0 +1,51 @@
+"""Filters for the list of recovery runs and for the items of one run."""
+
+from dataclasses import dataclass
+from uuid import UUID
+
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.filters.base import ListFilter, term
+from deadletters.base.filters.fields import ChoiceField, IdField, TextField, parse_uuid
+from deadletters.base.filters.pagination import Cursor, ItemCursor
+from deadletters.models import ItemState, RunState
+
+RUN_STATES = dict(RunState.choices)
+RUN_KINDS = {
+    "manual": _("Manual"),
+    "schedule": _("Scheduled"),
+    "replay": _("Retry on a new build"),
+}
+ITEM_STATES = dict(ItemState.choices)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunFilter(ListFilter):
+    """Selects recovery runs."""
+
+    after: Cursor | None = None
+    state: str = term(ChoiceField(RUN_STATES, label=_("State")))
+    kind: str = term(ChoiceField(RUN_KINDS, label=_("Kind")))
+    actor: str = term(TextField(label=_("Started by")))
+    group: str = term(IdField(label=_("Group")))
+    generation: str = term(TextField(label=_("Build")))
+
+    title = _("Recovery runs")
+    unfiltered_title = _("All recovery runs")
+    aliases = {"build": "generation"}
+
+    @property
+    def group_id(self) -> UUID | None:
+        return parse_uuid(self.group)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ItemFilter(ListFilter):
+    """Selects items of a recovery run. A run has one item per dead letter."""
+
+    after: ItemCursor | None = None
+    state: str = term(ChoiceField(ITEM_STATES, label=_("State")))
+
+    title = _("Letters in this run")
+    unfiltered_title = _("All letters in this run")
+    cursor_class = ItemCursor

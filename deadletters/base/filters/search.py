@@ -1,0 +1,128 @@
+"""The search syntax for dead letters, such as `status:open type:"shop.Pay" card declined`.
+
+Each term of `LetterFilter` is a key, and words without a key are the search text (`q`). A value with spaces goes in
+double quotes, where a backslash escapes the next character.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from difflib import get_close_matches
+
+from django.core.exceptions import ValidationError
+from django.utils.datastructures import MultiValueDict
+from django.utils.translation import gettext as _
+
+from deadletters.base.filters.letters import LetterFilter
+
+MAX_SEARCH = 8_000
+"""Maximum length of a search; enough to use every key at once."""
+
+SEARCH_FIELDS = {name: field for name, field in LetterFilter.get_term_fields().items() if name != "q"}
+
+KEYS = {**{name: name for name in SEARCH_FIELDS}, **LetterFilter.aliases}
+"""Maps each accepted key, including aliases, to its filter parameter."""
+
+_TOKEN = re.compile(
+    r"""\s*
+    (?:(?P<key>-?[a-z_]{1,40}):(?!//))?  # The scheme of a URL is not a key.
+    (?:"(?P<quoted>(?:[^"\\]|\\.)*)(?P<closing_quote>"?)|(?P<bare>\S*))""",
+    re.DOTALL | re.VERBOSE,
+)
+_MISTYPED_TERM = re.compile(r"""(?<![\w.:/-])(?P<key>[^\W\d][\w-]{1,39})\s?[:=]\s?(?P<value>"[^"]*"|[^\s":=/]\S*)""")
+_ESCAPE = re.compile(r"\\(.)", re.DOTALL)
+_NEEDS_QUOTES = re.compile(r"[\s\"\\]|^//")
+
+
+def parse_search(search: str) -> LetterFilter:
+    """Convert a search to a filter.
+
+    Raises:
+        ValidationError: The search is too long or malformed, or a term is unknown, repeated, empty or invalid.
+    """
+    if len(search) > MAX_SEARCH:
+        message = _("A search can have at most %(limit)s characters.")
+        raise ValidationError(message, code="max_length", params={"limit": f"{MAX_SEARCH:,}"})
+
+    params: MultiValueDict[str, str] = MultiValueDict()
+    words = []
+    for key, value in tokenize(search):
+        if not key:
+            words.append(value)
+        elif key not in KEYS:
+            raise _unknown_key_error(key)
+        elif not value.strip():
+            message = _("The filter “%(key)s” needs a value, as in %(key)s:value.")
+            raise ValidationError(message, code="required", params={"key": key})
+        else:
+            params.appendlist(key, value)
+    params["q"] = " ".join(words)
+    return LetterFilter.parse(params)
+
+
+def format_search(params: Mapping[str, str]) -> str:
+    """Convert filter parameters, such as `LetterFilter.terms`, to a search.
+
+    Invalid values are kept so that the user can correct them. Parameters that are not terms are omitted.
+    """
+    tokens = [format_term(name, value) for name in SEARCH_FIELDS if (value := params.get(name, "").strip())]
+    if text := params.get("q", "").strip():
+        try:
+            needs_quotes = parse_search(text).terms != {"q": text}
+        except ValidationError:
+            needs_quotes = True
+        tokens.append(_quote(text) if needs_quotes else text)
+    return " ".join(tokens)
+
+
+def format_term(key: str, value: str) -> str:
+    """Return `key:value`, quoting the value if necessary."""
+    return f"{key}:{_quote(value) if _NEEDS_QUOTES.search(value) else value}"
+
+
+def tokenize(search: str) -> Iterator[tuple[str, str]]:
+    """Yield `(key, value)` pairs, with an empty key for plain text.
+
+    Raises:
+        ValidationError: A quotation mark is not closed.
+    """
+    search = search.rstrip()
+    position = 0
+    while position < len(search) and (match := _TOKEN.match(search, position)):
+        position = match.end()
+        key = match["key"] or ""
+        if match["quoted"] is not None:
+            if not match["closing_quote"]:
+                raise ValidationError(_("A quotation mark is not closed."), code="unclosed_quote")
+            yield key, _ESCAPE.sub(r"\1", match["quoted"])
+        elif key and key not in KEYS and not match["bare"]:
+            yield "", f"{key}:"  # Ordinary text, as in "error: no such order".
+        else:
+            yield key, match["bare"]
+
+
+def suggest_correction(text: str) -> str:
+    """Correct a mistyped term in search text, such as `Typ=billing`. Return "" unless that gives a valid search."""
+    for match in _MISTYPED_TERM.finditer(text):
+        if keys := get_close_matches(match["key"].lower(), KEYS, n=1, cutoff=0.75):
+            corrected = f"{text[: match.start()]}{KEYS[keys[0]]}:{match['value']}{text[match.end() :]}"
+            with suppress(ValidationError):
+                parse_search(corrected)
+                return corrected
+            break
+    return ""
+
+
+def _unknown_key_error(key: str) -> ValidationError:
+    if key.removeprefix("-") in KEYS:
+        message = _("Negated filters such as “%(key)s:” are not supported.")
+        return ValidationError(message, code="negated", params={"key": key})
+    if matches := get_close_matches(key.removeprefix("-"), KEYS, n=1):
+        message = _("Unknown filter “%(key)s”. Did you mean “%(suggestion)s”? Put text with a colon in quotes.")
+        return ValidationError(message, code="unknown", params={"key": key, "suggestion": KEYS[matches[0]]})
+    message = _("Unknown filter “%(key)s”. Put text with a colon in quotes.")
+    return ValidationError(message, code="unknown", params={"key": key})
+
+
+def _quote(value: str) -> str:
+    return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'

@@ -1,0 +1,108 @@
+"""Scopes: the ways to select dead letters for a recovery run or a bulk action.
+
+`as_json()` returns the value stored in `RecoveryRun.scope`, and `parse_scope()` reads it back.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from deadletters.base.filters.letters import LetterFilter
+
+MAX_SELECTED = 1_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class Letters:
+    """Letters selected by ID. Duplicates count once.
+
+    Raises:
+        ValidationError: There are no IDs, or more than `MAX_SELECTED`.
+    """
+
+    ids: Sequence[UUID]
+
+    def __post_init__(self) -> None:
+        if not self.ids:
+            raise ValidationError(_("Select at least one letter."), code="empty_selection")
+        if len(self.ids) > MAX_SELECTED:
+            raise ValidationError(
+                _("Select at most %(limit)s letters, or use a filter. You selected %(count)s."),
+                code="too_many",
+                params={"limit": f"{MAX_SELECTED:,}", "count": f"{len(self.ids):,}"},
+            )
+
+    def as_json(self) -> dict[str, Any]:
+        return {"letters": [str(letter_id) for letter_id in dict.fromkeys(self.ids)]}
+
+    def describe(self) -> str:
+        count = len(set(self.ids))
+        return ngettext("%(count)s selected letter", "%(count)s selected letters", count) % {"count": f"{count:,}"}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Matching:
+    """All letters that match a filter. Recovered letters are excluded unless the filter selects that status."""
+
+    filters: LetterFilter
+
+    def as_json(self) -> dict[str, Any]:
+        return {"filter": self.filters.terms}
+
+    def describe(self) -> str:
+        if self.filters.terms == {"status": "open", "group": self.filters.group}:
+            return _("Open letters of group %(group_id)s") % {"group_id": self.filters.group}
+        return self.filters.describe()
+
+
+@dataclass(frozen=True, kw_only=True)
+class BuildRetry:
+    """The letters of a group that are eligible for one automatic retry on a newly deployed build.
+
+    `source` is that of the build's `Generation`.
+    """
+
+    group_id: UUID
+    build: str
+    source: str = ""
+
+    def as_json(self) -> dict[str, Any]:
+        source = {"source": self.source} if self.source else {}
+        return {"replay": {"group": str(self.group_id), "build": self.build, **source}}
+
+    def describe(self) -> str:
+        return _("Retry of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
+
+
+Scope = Letters | Matching | BuildRetry
+
+
+def parse_scope(data: Mapping[str, Any]) -> Scope:
+    """Rebuild a scope from the result of its `as_json()`.
+
+    Raises:
+        ValidationError: The data is malformed, or contains a filter that is no longer valid.
+    """
+    with suppress(ValueError):  # A malformed UUID.
+        match data:
+            case {"letters": [*ids]}:
+                return Letters(ids=[UUID(str(letter_id)) for letter_id in ids])
+            case {"filter": {**params}}:
+                return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in params.items()}))
+            case {"replay": {"group": group_id, "build": build, **rest}}:
+                return BuildRetry(group_id=UUID(str(group_id)), build=str(build), source=str(rest.get("source", "")))
+    raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
+
+
+def get_scope_fingerprint(data: Mapping[str, Any]) -> str:
+    """Return the fingerprint that a stored scope filters by, or "" if it has none."""
+    match data:
+        case {"filter": {"fingerprint": str(fingerprint)}}:
+            return fingerprint
+    return ""

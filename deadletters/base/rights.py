@@ -1,0 +1,159 @@
+"""The sources for which a user has a permission.
+
+A permission that comes only from auth groups with a `SourceLimit` applies to the sources of those groups. Services
+enforce this with `audit.log.authorize()`, and pages ask `get_allowed_sources()` before they offer an action.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from django.contrib.auth import get_backends
+from django.core.exceptions import PermissionDenied
+from django.db.models import Q, QuerySet
+from django.utils.translation import gettext as _
+
+from deadletters.base.permissions import VIEW, VIEW_QUEUES
+from deadletters.models import DeadLetter, SourceLimit
+from queues.core.sources import BROKER, INBOX, SHORT_NAMES
+from queues.masking.text import mask_and_truncate
+
+MAX_LISTED_SOURCES = 10
+SAMPLE_SIZE = 100
+"""The letters of a refused selection whose sources are named."""
+
+
+@dataclass(frozen=True)
+class AllowedSources:
+    """A set of values of `DeadLetter.source_table`. `names` is None for every source, including future ones."""
+
+    names: frozenset[str] | None
+
+    def __bool__(self) -> bool:
+        return self.names is None or bool(self.names)
+
+    def __contains__(self, source: str) -> bool:
+        return self.names is None or source in self.names
+
+    @property
+    def is_all(self) -> bool:
+        return self.names is None
+
+    def covers(self, sources: Iterable[str] | None) -> bool:
+        """Return True if each of the sources is allowed. None stands for every source."""
+        return self.names is None or (sources is not None and self.names.issuperset(sources))
+
+    def narrow(self, sources: Iterable[str] | None) -> list[str] | None:
+        """Return those of the sources that are allowed. None stands for every source."""
+        return self.as_list() if sources is None else [source for source in sources if source in self]
+
+    def as_list(self) -> list[str] | None:
+        """Return the value to store in a column. NULL stands for every source."""
+        return None if self.names is None else sorted(self.names)
+
+    def as_filter(self) -> Q:
+        """Return the condition that selects the letters of these sources."""
+        return Q() if self.names is None else Q(source_table__in=sorted(self.names))
+
+
+class SourceDenied(PermissionDenied):
+    """The user has a permission, but not for every source that an action affects. The text is meant for the user."""
+
+
+def get_allowed_sources(user: Any, *permissions: str) -> AllowedSources:
+    """Return the sources for which a user has every one of the permissions.
+
+    Like Django's permissions, the limits are cached on the user object.
+    """
+    if not user.is_authenticated or not all(map(user.has_perm, permissions)):
+        return AllowedSources(frozenset())
+    limits = [
+        names
+        for permission in permissions
+        if permission not in (VIEW, *VIEW_QUEUES) and (names := _get_limits(user).get(permission)) is not None
+    ]
+    return AllowedSources(frozenset.intersection(*limits) if limits else None)
+
+
+def combine_sources(first: list[str] | None, second: list[str] | None) -> list[str] | None:
+    """Return the sources that either of two decisions covers. None stands for every source."""
+    return None if first is None or second is None else sorted({*first, *second})
+
+
+def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -> str:
+    """Return why a user's limits forbid an action on these sources (None for every source), or "" if they do not."""
+    allowed = get_allowed_sources(user, permission)
+    if allowed.names is None or not user.has_perm(permission):
+        return ""
+    if sources is None:
+        message = _("This affects every source, and your “%(permission)s” permission is limited to: %(allowed)s.")
+    elif sources := set(sources) - allowed.names:
+        message = _("Your “%(permission)s” permission does not cover %(refused)s. It is limited to: %(allowed)s.")
+    else:
+        return ""
+    return message % {
+        "permission": permission.partition(".")[2],
+        "refused": describe_sources(sources or ()),
+        "allowed": describe_sources(allowed.names),
+    }
+
+
+def explain_selection_refusal(user: Any, permission: str, *querysets: QuerySet[DeadLetter]) -> str:
+    """Return why a user's limits forbid an action on all of these letters, or "" if they allow it on any."""
+    allowed = get_allowed_sources(user, permission)
+    if allowed.is_all or any(letters.filter(allowed.as_filter()).exists() for letters in querysets):
+        return ""
+    samples = (letters.order_by().values_list("source_table", flat=True)[:SAMPLE_SIZE] for letters in querysets)
+    return explain_refusal(user, permission, {source for sample in samples for source in sample})
+
+
+def describe_sources(sources: Iterable[str]) -> str:
+    """Return a short list of sources for display, such as "billing, inbox"."""
+    names = sorted({SHORT_NAMES.get(INBOX if source == BROKER else source, source) for source in sources})
+    listed = [mask_and_truncate(name, 100) for name in names[:MAX_LISTED_SOURCES]]
+    return ", ".join(listed + (["…"] if len(names) > len(listed) else [])) or _("no sources")
+
+
+def _get_limits(user: Any) -> Mapping[str, frozenset[str]]:
+    """Return the sources of each permission that the user has only through limited groups."""
+    if getattr(user, "is_superuser", False) or not hasattr(user, "groups"):  # The CLI's user has no groups.
+        return {}
+    if not hasattr(user, "deadletters_limits"):
+        user.deadletters_limits = _load_limits(user)
+    return user.deadletters_limits  # type: ignore[no-any-return]
+
+
+def _load_limits(user: Any) -> Mapping[str, frozenset[str]]:
+    # No join is possible, because a router may keep the groups in another database.
+    sources_by_group = dict(SourceLimit.objects.values_list("auth_group_id", "sources"))
+    if not sources_by_group:
+        return {}
+    limits: dict[str, set[str]] = defaultdict(set)
+    unlimited = set()
+    grants = user.groups.values_list("pk", "permissions__content_type__app_label", "permissions__codename")
+    for group_id, app_label, codename in grants:
+        if group_id in sources_by_group:
+            limits[f"{app_label}.{codename}"].update(sources_by_group[group_id])
+        else:
+            unlimited.add(f"{app_label}.{codename}")
+    return {
+        # A message that was rejected on receipt belongs to the inbox, to which its recovery sends it.
+        permission: frozenset(names | {BROKER} if INBOX in names else names)
+        for permission, names in limits.items()
+        if permission not in unlimited and not _is_granted_without_groups(user, permission)
+    }
+
+
+def _is_granted_without_groups(user: Any, permission: str) -> bool:
+    """Return True if an authentication backend grants the permission to the user, rather than to a group."""
+    for backend in get_backends():
+        if permission in getattr(backend, "get_user_permissions", lambda _user: ())(user):
+            return True
+        if permission not in getattr(backend, "get_group_permissions", lambda _user: ())(user):
+            try:
+                if hasattr(backend, "has_perm") and backend.has_perm(user, permission, None):
+                    return True
+            except PermissionDenied:  # As in Django, the later backends are not asked.
+                return False
+    return False

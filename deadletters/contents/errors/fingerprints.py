@@ -1,0 +1,184 @@
+"""Compute the fingerprint that decides which failure group a dead letter belongs to.
+
+Fingerprints are computed from the stored error text rather than from the exception, so the same rules apply to
+letters written by other languages. A stored fingerprint has one of these versions:
+
+1. The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with `VERSION`.
+2. A hash of the cause and reason, which SQL computes for letters without an error text.
+3. The rules of release 0.1.0.
+4. The rules in this package. Changing them requires a new `VERSION`, which regroups every letter. If a change
+   affects only some errors, a migration sets `GroupFingerprint.is_revised` for those instead.
+"""
+
+import json
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import cached_property
+from hashlib import sha256
+
+from django.utils.text import capfirst
+
+from deadletters.common.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
+from deadletters.common.text import escape_controls
+from deadletters.contents.errors.codes import find_codes, find_phrase, remove_identifier
+from deadletters.contents.errors.normalize import normalize_message
+from deadletters.contents.errors.statements import mask_source, normalize_statement
+from deadletters.contents.errors.validation import find_invalid_field
+from queues.core.outcomes import FailureReason
+from queues.masking.text import mask_text
+
+SQL_VERSION = 1
+CAUSE_VERSION = 2
+VERSION = 4
+
+CUSTOM_KEY = "error_fingerprint"
+"""The failure detail with which a handler chooses the group: `with attributed(error_fingerprint="bank-down")`."""
+
+MAX_TITLE_LENGTH = 120
+MAX_LOCATION_LENGTH = 200
+MAX_ERROR_NAME_LENGTH = 200
+"""Of an error class or code. The fields of `RecoveryPolicy` have the same limit."""
+
+_BROKER_KEYS = ("rabbitmq ", "sqs ")
+"""Prefixes of the custom keys that connectors give to messages without an error. They name only a queue."""
+_INTERRUPTION = re.compile(r"(?:SoftTimeLimitExceeded|RecursionError|MemoryError|gevent\.timeout\.Timeout)$")
+"""Matches the exceptions that are raised at whichever line happens to be running."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Fingerprint:
+    """A fingerprint and a description of the error that produced it.
+
+    Attributes:
+        value: 16 hexadecimal characters.
+        site: Like `value`, but without the failing line and the invalid field, so that it survives an edit.
+        title: The exception type and error code, or else the pattern. Never empty.
+        default_pattern: The pattern if there is no error text.
+        message: The first line of the message, not masked.
+        location: The innermost application frame, or "" if there is none.
+        error_class: The masked, qualified name of the exception in the title, or "". Policies select it.
+        error_code: The masked code of that exception, or "".
+    """
+
+    value: str
+    site: str
+    version: int
+    title: str
+    default_pattern: str = ""
+    message: str = ""
+    location: str = ""
+    error_class: str = ""
+    error_code: str = ""
+
+    @cached_property
+    def pattern(self) -> str:
+        """The message with placeholders for its variable data. Storing a failure does not need it."""
+        return self.default_pattern or normalize_message(self.message).text
+
+
+def compute_fingerprint(
+    error_text: str | None,
+    *,
+    cause: str,
+    reason: int,
+    message_type: str = "",
+    custom_key: object = None,
+    hide: Callable[[str], str] = str,
+) -> Fingerprint:
+    """Fingerprint a failure. Never raises.
+
+    The value depends on exception types, error codes, application frames and the failing line. It ignores line numbers,
+    library frames and installation paths. The message pattern counts only if there is no application frame.
+
+    Args:
+        error_text: The stored message and stack trace. If it is blank, `cause` and `reason` are used instead.
+        cause: Why the message was dead-lettered, a `Cause` value.
+        reason: A `FailureReason` value.
+        message_type: The task name or message type, which counts only if there is no application frame.
+        custom_key: The handler's `CUSTOM_KEY` detail, a string or a list. If given, it alone determines the value.
+        hide: Hides the payload's secrets in a text. It is called only for a text on which the value depends.
+    """
+    text = clean_error_text(error_text or "")
+
+    if custom_key is not None and not isinstance(custom_key, str):
+        custom_key = json.dumps(custom_key, ensure_ascii=False)  # The text that PostgreSQL's ->> operator returns.
+    if custom_key and custom_key.startswith(_BROKER_KEYS) and not python.HEADER.search(text):
+        custom_key += f"\n{message_type}"
+    custom_value = _hash(f"custom:{mask_text(hide(custom_key))}") if custom_key else None
+
+    if not text.strip():
+        value = custom_value or _hash(f"cause:{cause}:{reason}:{mask_text(message_type)}")
+        return Fingerprint(
+            value=value,
+            site=value,
+            version=VERSION,
+            title=_describe_cause(cause, reason),
+            default_pattern="no reason recorded" if error_text is None else "an empty reason",
+        )
+
+    # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
+    # stack trace would slow down every move, so it is done only if the message counts.
+    chain = parse_error_text(text)
+    if not any(exception.frames for exception in chain) and (masked := mask_text(hide(text))) != text:
+        text, chain = masked, parse_error_text(masked)
+    chain = python.remove_retry_wrappers(chain)
+    primary = chain[0]
+    location = next((frame for exception in chain for frame in exception.frames), "")
+    codes = [find_codes(exception, hide) for exception in chain]
+    # Sorted sets, because the members of an exception group vary in order and number. A code counts once, whether the
+    # client has stored it or a message has it.
+    signatures = [f"{_get_signature(exception)} {find_phrase(exception, hide)}" for exception in chain]
+    parts = [signatures[0], *sorted(set(signatures))]
+    parts += sorted({code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes})
+    if not location:
+        parts += normalize_message(remove_identifier(primary).message).key, mask_source(message_type)
+    sources = {exception.source for exception in chain if not _INTERRUPTION.search(exception.type)}
+    statements = sorted({normalize_statement(source) for source in sources if source})
+    fields = [find_invalid_field(exception, hide) for exception in chain]
+    statements += sorted({f"field {field}" for field in fields if field})
+
+    shown_codes = codes[0]
+    if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
+        primary, shown_codes = headline, find_codes(headline, hide)
+    primary = replace(primary, code=remove_identifier(primary).code)
+    suffix = f" ({fields[0]})" if primary.type and fields[0] else ""
+    title = primary.type.rpartition(".")[2]
+    code = (primary.code or shown_codes[0]) if shown_codes else ""
+    if title and code and shown_codes[0] != title:
+        title += f" [{code}]"
+    return Fingerprint(
+        value=custom_value or _hash("\n".join([*parts, *statements])),
+        site=custom_value or _hash("\n".join(parts)),
+        version=VERSION,
+        title=(title + suffix or normalize_message(primary.message).text or _describe_cause(cause, reason))[
+            :MAX_TITLE_LENGTH
+        ],
+        message=primary.message,
+        location=location[:MAX_LOCATION_LENGTH],
+        error_class=mask_source(primary.type)[:MAX_ERROR_NAME_LENGTH],
+        error_code=mask_source(hide(code)).strip()[:MAX_ERROR_NAME_LENGTH] if code else "",
+    )
+
+
+def cause_fingerprint(cause: str, reason: int) -> str:
+    """Return the version 2 fingerprint of a letter without an error text. Must match `fingerprints.sql`."""
+    return _hash(f"cause:{cause}:{reason}")
+
+
+def _get_signature(exception: ParsedException) -> str:
+    names = [exception.type.replace("<locals>.", ""), *exception.frames]
+    return " ".join(map(mask_source, names))
+
+
+def _hash(text: str) -> str:
+    return sha256(text.encode("utf-8", "backslashreplace")).hexdigest()[:16]
+
+
+def _describe_cause(cause: str, reason: int) -> str:
+    try:
+        reason_label = FailureReason(reason).name.replace("_", " ").lower()
+    except ValueError:
+        reason_label = f"reason {reason}"
+    cause_label = " ".join(escape_controls(cause).replace("_", " ").split()) or "no cause"
+    return f"{capfirst(cause_label)}, {reason_label}"[:MAX_TITLE_LENGTH]

@@ -1,0 +1,273 @@
+"""Decode a body that is not JSON, for display, masking, search and subject rules. See `docs/how-to/decoders.md`.
+
+The result is never sent anywhere, and nothing here unpickles. No error quotes the body.
+"""
+
+import json
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from hashlib import sha256
+from inspect import signature
+from typing import Any
+
+import msgpack
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connection, transaction
+from django.utils.module_loading import import_string
+
+from deadletters.client.messaging.messages import READABLE_TYPES
+from deadletters.common.introspect import class_name
+from deadletters.common.json_view import ViewLimits, build_view
+from deadletters.conf import conf
+from deadletters.contents.payloads.compression import GZIP_MAGIC, decompress, is_compressed
+from queues.core.exceptions import PayloadUnreadable
+from queues.core.payloads import exceeds_depth, read_metadata
+from queues.core.sources import SHORT_NAMES
+
+VERSION = 1
+"""Increase it when a change to this module, or to `json_view`, changes a result. Stored views are then rebuilt."""
+MAX_BYTES = 4 * 1024 * 1024
+LIMITS = ViewLimits(values=50_000, characters=MAX_BYTES, depth=100, items=50_000)
+
+_TOO_LARGE = (
+    f"The decoded body exceeds a limit: {LIMITS.values:,} values, {LIMITS.characters:,} characters or "
+    f"{LIMITS.depth} levels."
+)
+_MAX_METADATA_DEPTH = 400  # A level of a typed header can take three levels of JSON.
+_MAX_HEADER_LENGTH = 500
+_ALIASES = {"messagepack": "msgpack", "protobuffer": "protobuf", "google.protobuf": "protobuf"}
+_BASE64_GZIP_MAGIC = b64encode(GZIP_MAGIC)
+_PARAMETER = re.compile(r';\s*+([\w-]++)=("[^"]*+"|[^;]*+)')
+_COMPRESSION_NAME = re.compile("gzip|zlib|deflate|bz|lzma|xz|zst")
+_SINGLE_BYTE_CHARSET = re.compile(r"iso-8859-\d{1,2}|latin-?1|(windows-|cp)125\d")
+_JSON_STRING = re.compile(r'"(?>[^"\\]++|\\.)*+"?', re.DOTALL)
+_MSGPACK_ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}
+_MSGPACK_MAPS = {*range(0x80, 0x90), 0xDE, 0xDF}
+
+
+class DecoderError(PayloadUnreadable):
+    """A configured decoder has raised an exception."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class EncodedBody:
+    """The argument of a decoder.
+
+    Attributes:
+        data: The body, after any decompression.
+        message_type: The message type or task name.
+        source: A connector's name, "broker", "inbox", "outbox" or "perspectives".
+        content_type: The media type in lower case, without parameters, or "".
+        parameters: The parameters of the content type, with their names in lower case.
+        headers: The message's headers, as the letter stores them.
+    """
+
+    data: bytes
+    message_type: str
+    source: str
+    content_type: str
+    parameters: Mapping[str, str]
+    headers: Mapping[str, Any]
+
+
+def decode_body(
+    body: bytes, *, source: str, message_type: str, metadata: str | Mapping[str, Any], worker_view: str | None = None
+) -> str:
+    """Return a body as unmasked JSON text, within `LIMITS`. A body that is JSON already goes to no decoder.
+
+    Args:
+        body: The stored bytes.
+        source: The letter's `source_table`.
+        message_type: The message type or task name.
+        metadata: The `metadata` column, whose headers and properties give the content type and the compression.
+        worker_view: The JSON text that the consumer has reported for a body that we cannot decode, if any.
+
+    Raises:
+        PayloadUnreadable: The body cannot be decoded. The reason is a sentence for the user.
+    """
+    if text := _read_json(body):
+        return text
+    headers, declared_type, encodings = _read_declarations(metadata)
+    content_type = declared_type.partition(";")[0].strip().lower()
+    parameters = {name.lower(): value.strip('" ') for name, value in _PARAMETER.findall(declared_type)}
+    source = SHORT_NAMES.get(source, source)
+    path = _find_decoder(content_type, source, message_type)
+    if worker_view and content_type not in READABLE_TYPES and not (path and body):
+        return worker_view
+
+    formats = _list_formats(content_type)
+    data = _unwrap(body, formats, encodings)
+    if data != body and (text := _read_json(data)):
+        return text
+    if path:
+        encoded = EncodedBody(
+            data=data,
+            message_type=message_type,
+            source=source,
+            content_type=content_type,
+            parameters=parameters,
+            headers=headers,
+        )
+        value = _run_decoder(path, encoded)
+    elif "msgpack" in formats or (formats == ["gzip"] and data[:1] and data[0] in _MSGPACK_ARRAYS | _MSGPACK_MAPS):
+        value = read_msgpack(data)
+    elif "json" in formats or formats in ([""], ["gzip"]):
+        value = _read_loose_json(data, parameters.get("charset", "").lower())
+    else:
+        raise PayloadUnreadable("The body is not JSON, and no decoder is configured for its content type.")
+    view = build_view(value, LIMITS)
+    if not view.is_complete:
+        raise PayloadUnreadable(_TOO_LARGE)
+    return json.dumps(view.value, ensure_ascii=False)
+
+
+def describe_decoders() -> str:
+    """Return a short text that changes when the built-in decoders or the DECODERS setting do."""
+    entries = [sorted(entry.items()) for entry in conf().decoders]
+    return sha256(json.dumps([VERSION, entries]).encode()).hexdigest()[:12]
+
+
+def check_decoders() -> None:
+    """Raise ImproperlyConfigured unless every configured decoder can be imported and called with one argument."""
+    for index, entry in enumerate(conf().decoders):
+        try:
+            signature(import_string(entry["decoder"])).bind(None)
+        except (ImportError, TypeError, ValueError) as error:
+            message = f'DECODERS[{index}]["decoder"] must be the dotted path of a function with one argument: {error}'
+            raise ImproperlyConfigured(message) from error
+
+
+def _read_declarations(metadata: str | Mapping[str, Any]) -> tuple[Mapping[str, Any], str, str]:
+    """Return the headers, the content type and the encodings, however the sender has spelled their names."""
+    if isinstance(metadata, str):
+        try:
+            metadata = read_metadata(metadata, _MAX_METADATA_DEPTH)
+        except PayloadUnreadable:
+            metadata = {}
+    properties, headers = (
+        part if isinstance(part := metadata.get(name), Mapping) else {} for name in ("properties", "headers")
+    )
+    content_type = encodings = ""
+    # kombu reads only this spelling, so it comes first.
+    for key, value in (("content_type", properties.get("content_type")), *properties.items(), *headers.items()):
+        name = key.lower().replace("-", "").replace("_", "")
+        text = value.get("$bytes") if isinstance(value, Mapping) else value
+        if not isinstance(text, str) or not 0 < len(text) <= _MAX_HEADER_LENGTH:
+            continue
+        if name == "contenttype":
+            content_type = content_type or text
+        elif name in ("contentencoding", "contenttransferencoding", "compression"):
+            encodings += f" {text.lower()}"
+    return headers, content_type, encodings
+
+
+def _list_formats(content_type: str) -> list[str]:
+    """Return the subtype and the suffixes of a media type, such as ["shop.order", "msgpack"], without their aliases."""
+    names = (name.removeprefix("x-").removeprefix("vnd.") for name in content_type.partition("/")[2].split("+"))
+    return [_ALIASES.get(name, name) for name in names]
+
+
+def _find_decoder(content_type: str, source: str, message_type: str) -> str | None:
+    """Return the path of the first configured decoder whose conditions all match."""
+    for entry in conf().decoders:
+        pattern = entry.get("content_type", "*").lower()
+        # "application/protobuf" also matches "application/x-protobuf" and "application/vnd.shop.order+protobuf".
+        is_same_format = set(_list_formats(pattern)) <= set(_list_formats(content_type))
+        if (
+            (fnmatchcase(content_type, pattern) or is_same_format)
+            and fnmatchcase(source, entry.get("source", "*"))
+            and fnmatchcase(message_type, entry.get("type", "*"))
+        ):
+            return entry["decoder"]
+    return None
+
+
+def _unwrap(data: bytes, formats: list[str], encodings: str) -> bytes:
+    """Remove Base64, which SQS needs for any binary body, and compression. A declaration alone changes nothing."""
+    if len(data) > MAX_BYTES:
+        raise PayloadUnreadable(f"The body has more than {MAX_BYTES:,} bytes, so it is not decoded.")
+    declares_compression = bool(_COMPRESSION_NAME.search(" ".join([encodings, *formats])))
+    if "base64" in encodings or "msgpack" in formats or declares_compression or data.startswith(_BASE64_GZIP_MAGIC):
+        with suppress(ValueError):
+            data = b64decode(data.translate(None, b"\r\n"), validate=True)
+    if declares_compression and is_compressed(data):
+        data = decompress(data, MAX_BYTES)
+    # Only gzip can be recognised without a declaration. This also covers a gzip file that is compressed for transport.
+    return decompress(data, MAX_BYTES) if data.startswith(GZIP_MAGIC) else data
+
+
+def _check_json_size(text: str) -> None:
+    """Raise PayloadUnreadable if parsing the text could exceed the limits."""
+    if not text.lstrip().startswith(("[", "{")):
+        return
+    structure = _JSON_STRING.sub("", text) if text.count('"') <= 8 * LIMITS.values else None
+    if structure is None or sum(map(structure.count, ",[{")) > LIMITS.values or exceeds_depth(structure, LIMITS.depth):
+        raise PayloadUnreadable(_TOO_LARGE)
+
+
+def _read_json(data: bytes) -> str | None:
+    """Return the text of valid JSON, whose numbers keep their digits, or None for anything else or too large."""
+    with suppress(ValueError, PayloadUnreadable):
+        if len(data) <= MAX_BYTES:
+            _check_json_size(text := data.decode())
+            json.loads(text, parse_int=len, parse_float=len, parse_constant=int)  # int() rejects NaN and Infinity.
+            return text
+    return None
+
+
+def _read_loose_json(data: bytes, charset: str) -> object:
+    """Parse JSON that has NaN, as Celery's can, a byte order mark, or an encoding other than UTF-8."""
+    with suppress(ValueError, LookupError):
+        text = data.decode(charset if _SINGLE_BYTE_CHARSET.fullmatch(charset) else json.detect_encoding(data))
+        _check_json_size(text)
+        if isinstance(value := json.loads(text), dict | list):
+            return value
+    raise PayloadUnreadable("The body is not valid JSON.")
+
+
+def read_msgpack(data: bytes) -> object:
+    """Read arrays and maps item by item. `unpackb` would allocate the length that each of them declares."""
+    unpacker = msgpack.Unpacker(
+        raw=False, unicode_errors="surrogateescape", ext_hook=lambda _code, content: content, max_buffer_size=MAX_BYTES
+    )
+    unpacker.feed(data)
+    remaining = LIMITS.values
+
+    def read(depth: int) -> Any:
+        nonlocal remaining
+        marker = data[unpacker.tell()]
+        if marker not in _MSGPACK_ARRAYS and marker not in _MSGPACK_MAPS:
+            value = unpacker.unpack()
+            with suppress(OverflowError, ValueError):
+                return value.to_datetime() if isinstance(value, msgpack.Timestamp) else value
+            return value
+        length = unpacker.read_array_header() if marker in _MSGPACK_ARRAYS else unpacker.read_map_header()
+        remaining -= length
+        if remaining < 0 or depth == LIMITS.depth:
+            raise PayloadUnreadable(_TOO_LARGE)
+        if marker in _MSGPACK_ARRAYS:
+            return [read(depth + 1) for _ in range(length)]
+        pairs = ((read(depth + 1), read(depth + 1)) for _ in range(length))
+        return {object() if isinstance(key, list | dict) else key: value for key, value in pairs}
+
+    with suppress(msgpack.UnpackException, ValueError, IndexError):
+        value = read(0)
+        if unpacker.tell() == len(data) and isinstance(value, dict | list):
+            return value
+    raise PayloadUnreadable("The body is not a valid MessagePack map or array.")
+
+
+def _run_decoder(path: str, body: EncodedBody) -> object:
+    try:
+        # If a query of the decoder fails, the import or the dead-lettering that called it must still commit.
+        with transaction.atomic() if connection.in_atomic_block else nullcontext():
+            value = import_string(path)(body)
+    except (Exception, SystemExit) as error:
+        raise DecoderError(f"The decoder {path} raised {class_name(error)}.") from None
+    if not issubclass(type(value), dict | list | tuple | str):
+        raise PayloadUnreadable(f"The decoder {path} returned {class_name(value)}, not a dict, list or str.")
+    return value

@@ -1,0 +1,293 @@
+"""The masked view of a letter, from which pages, the API, exports and the search index take its contents.
+
+Only recovery, editing and the audited reveal read the original. Building a view never raises: a part that cannot be
+processed is hidden, and `MaskedJSON.hidden_reason` says why.
+"""
+
+import re
+from collections.abc import Iterator, Sequence, Set
+from dataclasses import dataclass, replace
+from functools import cache, cached_property
+from hashlib import sha256
+from typing import Any
+from uuid import UUID
+
+from django.db import DataError, OperationalError, transaction
+from django.db.models import (
+    BinaryField,
+    Case,
+    Expression,
+    F,
+    Func,
+    IntegerField,
+    JSONField,
+    OuterRef,
+    Q,
+    QuerySet,
+    Subquery,
+    TextField,
+    Value,
+    When,
+)
+from django.db.models.fields.json import KT, KeyTransform
+from django.db.models.functions import Coalesce, Concat, Greatest, Left, Substr
+from psycopg import errors
+
+from deadletters.common.calls import BUILD_SEPARATOR, MAX_PARAMETERS_LENGTH, UNREGISTERED
+from deadletters.common.failures.reasons import SourceReason
+from deadletters.contents.payloads.decoders import describe_decoders
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.models import DeadLetter, DeadLetterPayload
+from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
+from queues.masking.quoted import Secrets
+from queues.masking.text import Budget, get_rules_version, mask_and_truncate
+
+VERSION = 6
+"""Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
+
+MAX_JSON_LENGTH = 1024 * 1024
+"""How many characters of the metadata and of the failure detail are read."""
+MAX_JSON_STEPS = 1_000_000
+"""The `Budget` of each of those two."""
+MAX_FIELD_LENGTH = 256 * 1024
+LETTERS_PER_QUERY = 50
+STORED_BYTES_PER_QUERY = 256 * 1024
+"""Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
+SIZE_CLASS_BYTES = 2_048
+"""Letters are masked in the order of their stored size, in steps of this size, so that large ones delay no others."""
+SMALL_BYTES = 32_000
+"""The largest message that a page reads only to mask its error. See `select_size`."""
+_LETTER_ERRORS = (
+    errors.DataError,
+    errors.OutOfMemory,
+    errors.ProgramLimitExceeded,
+    errors.QueryCanceled,
+    errors.StatementTooComplex,
+)
+"""The errors that the contents of one letter can cause while they are read."""
+_ERROR_HEADER = re.compile("error|exception|fault|fail|reason|stack|traceback", re.IGNORECASE)
+
+CONTENT_COLUMNS = ("envelope", "envelope_raw", "metadata", "failure_detail", "source_row")
+LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
+"""The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
+PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
+"""The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
+_LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", output_field=TextField())
+_MAY_HAVE_LATER = (
+    Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
+)
+LETTER_PARAMETERS = Case(When(_MAY_HAVE_LATER, then=Concat(PARAMETERS, _LATER_PARAMETERS)), default=PARAMETERS)
+"""`PARAMETERS`, the parameter names from workers that refused the letter, and `UNREGISTERED` if that applies."""
+
+
+@dataclass(frozen=True)
+class MaskedLetter:
+    """The masked contents of a letter. Each part is masked when it is first used."""
+
+    _letter: Any
+    _only: Set[str] | None = None
+
+    @cached_property
+    def payload(self) -> MaskedJSON:
+        return self._mask_payload(self._letter.payload_start, self._only)
+
+    @cached_property
+    def secrets(self) -> Secrets:
+        """The masked values of the original payload and of the metadata, which are hidden in all the errors."""
+        letter, original = self._letter, None
+        if letter.edited_version:
+            versions = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=1)
+            original = versions.values_list(select_payload(LETTER_PAYLOAD), flat=True).first()
+        if original is None and self._only is None:
+            return Secrets(self.payload, self._metadata)
+        payload = self._mask_payload(letter.payload_start if original is None else original)
+        return Secrets(payload, mask_column(letter.metadata_start))
+
+    def _mask_payload(self, data: bytes, only: Set[str] | None = None) -> MaskedJSON:
+        letter = self._letter
+        return mask_payload(
+            data,
+            source=letter.source_table,
+            message_type=letter.message_type,
+            metadata=letter.metadata_start,
+            worker_view=letter.worker_view,
+            parameters=letter.parameters,
+            only=only,
+        )
+
+    @property
+    def parameters(self) -> str:
+        """The names of a task's positional arguments. They are not masked."""
+        return str(self._letter.parameters).partition(BUILD_SEPARATOR)[0]
+
+    @property
+    def was_unregistered(self) -> bool:
+        """True if a worker has reported the task as unregistered, which masks its unnamed positional strings."""
+        return str(self._letter.parameters).endswith(UNREGISTERED)
+
+    @cached_property
+    def _metadata(self) -> MaskedJSON:
+        return mask_column(self._letter.metadata_start, self._only)
+
+    @cached_property
+    def metadata(self) -> MaskedJSON:
+        """The headers and properties. A consumer may have recorded its error in the headers."""
+        headers = self._metadata.get("headers")
+        if not headers or not isinstance(headers.value, dict):
+            return self._metadata
+        names = filter(_ERROR_HEADER.search, headers.value)
+        hidden = {name: self.secrets.hide_in_json(headers.value[name]) for name in names}
+        return replace(self._metadata, value=self._metadata.value | {"headers": headers.value | hidden})
+
+    @cached_property
+    def detail(self) -> MaskedJSON:
+        """The structured failure. Its member "detail" is what the handler reported."""
+        return mask_detail(self._letter.detail_start, self.secrets)
+
+    @cached_property
+    def error(self) -> str | None:
+        return mask_field(self.secrets.hide(self._letter.error_text))
+
+    @property
+    def headers(self) -> dict[str, Any]:
+        headers = self.metadata.get("headers")
+        return headers.value if headers and isinstance(headers.value, dict) else {}
+
+
+def get_view_version() -> str:
+    """Return a short hash that changes whenever a letter's view could. It is the same in every process."""
+    return _hash_versions(get_rules_version(), describe_decoders())
+
+
+@cache
+def _hash_versions(rules: str, decoders: str) -> str:
+    return sha256(f"{VERSION} {WALKER_VERSION} {rules} {decoders}".encode()).hexdigest()[:12]
+
+
+def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:
+    """Load what `mask_letter` needs instead of the columns of unlimited size. A row can still take several MB.
+
+    `source_table` and `message_type` must not be deferred. A caller that lowers `max_length` must skip the letters
+    whose `payload_start` or `worker_view` is longer than that.
+    """
+    json_length = min(max_length, MAX_JSON_LENGTH) + 1
+    worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
+    return letters.defer(*CONTENT_COLUMNS).annotate(
+        payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
+        worker_view=worker_view,
+        parameters=LETTER_PARAMETERS,
+        metadata_start=select_json(F("metadata"), json_length),
+        detail_start=select_json(F("failure_detail"), json_length),
+    )
+
+
+def read_letters(
+    letter_ids: Sequence[UUID], *, smallest_first: bool = False, skip_large: bool = False
+) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+    """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory.
+
+    With `skip_large`, letters over `SMALL_BYTES` are left out.
+    """
+    if not letter_ids:
+        return
+    columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
+    size: Any = sum(select_stored_size(name) for name in columns)
+    batches: list[list[UUID]] = []
+    batch_bytes = 0
+    sizes = dict(_filter_letters(letter_ids, skip_large=skip_large).values_list("pk", size))
+    existing = [pk for pk in letter_ids if pk in sizes]
+    for letter_id in sorted(existing, key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES) if smallest_first else existing:
+        stored_bytes = sizes[letter_id]
+        batch_bytes += stored_bytes
+        if not batches or len(batches[-1]) == LETTERS_PER_QUERY or batch_bytes > STORED_BYTES_PER_QUERY:
+            batches.append([])
+            batch_bytes = stored_bytes
+        batches[-1].append(letter_id)
+    for batch in batches:
+        yield from read_batch(batch)
+
+
+def read_batch(
+    letter_ids: Sequence[UUID], *, skip_large: bool = False
+) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+    """Like `read_letters`, with one query, for letters that are known to fit in memory together."""
+    fields = ("source_table", "message_type", "edited_version", "occurrence_count", "error_class", "error_code")
+    rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields))
+    try:
+        with transaction.atomic():
+            letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
+    except (DataError, OperationalError) as error:
+        if not isinstance(error.__cause__, _LETTER_ERRORS):
+            raise
+        if len(letter_ids) == 1:
+            yield letter_ids[0], error
+        else:
+            for letter_id in letter_ids:
+                yield from read_batch([letter_id], skip_large=skip_large)
+        return
+    for letter in filter(None, map(letters.get, letter_ids)):
+        letter.error_text = letter.error_start
+        yield letter.pk, letter
+
+
+def _filter_letters(letter_ids: Sequence[UUID], *, skip_large: bool) -> QuerySet[DeadLetter]:
+    letters = DeadLetter.objects.filter(pk__in=letter_ids)
+    if skip_large:
+        # The secrets of an edited letter are those of its original payload.
+        original = DeadLetterPayload.objects.filter(dead_letter=OuterRef("pk"), version=1)
+        original_size = Subquery(original.values(size=select_size("envelope")))
+        message_size = Greatest(select_size("envelope", "metadata"), original_size)
+        letters = letters.alias(message_size=message_size).filter(message_size__lte=SMALL_BYTES)
+    return letters
+
+
+def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
+    """Return the masked view of a letter that was loaded through `with_contents`. For `only`, see `mask_json`."""
+    return getattr(letter, "masked_view", None) or MaskedLetter(letter, only)
+
+
+def select_size(payload_column: str, *other_columns: str) -> Any:
+    """Select the bytes in a row's payload and other columns, without reading them.
+
+    The result is too low for compressed values, unless their writer has set `envelope_bytes`.
+    """
+    payload_size = Greatest("envelope_bytes", select_stored_size(payload_column), select_stored_size("envelope_raw"))
+    sizes: list[Any] = [payload_size, *map(select_stored_size, other_columns)]
+    return sum(sizes)
+
+
+def select_stored_size(column: str) -> Coalesce:
+    """Select the bytes that a value takes after compression, without reading it."""
+    return Coalesce(Func(column, function="pg_column_size", output_field=IntegerField()), 0)
+
+
+def select_json(column: Expression | F, length: int = MAX_JSON_LENGTH + 1) -> Func:
+    """Select the first `length` characters of a jsonb value."""
+    return Func(column, Value(length), function="deadletters_json_start", output_field=TextField())
+
+
+def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) -> Substr:
+    """Select the first `length` bytes of a payload, from the row's `envelope_raw` or else from a jsonb value.
+
+    Beside exact bytes, the jsonb value may be a placeholder that quotes them, so it is never read.
+    """
+    encoded = Func(select_json(column, length), Value("UTF8"), function="convert_to", output_field=BinaryField())
+    return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
+
+
+def mask_column(text: str | None, only: Set[str] | None = None) -> MaskedJSON:
+    """Mask the result of `select_json`."""
+    if text is None:
+        return MaskedJSON(None)
+    return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS, only=only)
+
+
+def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
+    """Mask a failure's detail, selected by `select_json`."""
+    detail = mask_column(text)
+    return replace(detail, value=secrets.hide_in_json(detail.value))
+
+
+def mask_field(text: str | None, budget: Budget | None = None) -> str | None:
+    """Mask a text column, such as an error or a build, and then truncate it."""
+    return text and mask_and_truncate(text, MAX_FIELD_LENGTH, budget)

@@ -1,0 +1,42 @@
+"""Decode and mask a payload. For a stored letter, use `payloads.letters`."""
+
+import codecs
+from collections.abc import Set
+from contextlib import suppress
+from dataclasses import replace
+
+from deadletters.common.json_view import LIMIT_NOTICE
+from deadletters.contents.payloads.decoders import DecoderError, decode_body
+from queues.core.exceptions import PayloadUnreadable
+from queues.masking.documents import MaskedJSON, mask_json
+
+MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
+"""How much of a payload is read. The rest is hidden."""
+
+
+def mask_payload(
+    data: bytes,
+    *,
+    source: str,
+    message_type: str,
+    metadata: str,
+    worker_view: str | None = None,
+    parameters: str = "",
+    only: Set[str] | None = None,
+) -> MaskedJSON:
+    """Mask a payload's first bytes. `parameters` and `only` are for `mask_json`, the rest for `decode_body`."""
+    data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
+    with suppress(UnicodeDecodeError):
+        text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
+        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters, only=only)).is_hidden:
+            return document
+    if worker_view and not is_complete:
+        data = b""
+    try:
+        text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
+    except PayloadUnreadable as error:
+        return MaskedJSON(None, error.reason, has_decoder_error=isinstance(error, DecoderError))
+    document = replace(mask_json(text, parameters=parameters), is_decoded=True)
+    if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
+        return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
+    return document

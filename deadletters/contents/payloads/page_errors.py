@@ -1,0 +1,92 @@
+"""Hide the secrets in errors for a page that does not show their payloads, and so must not read large ones.
+
+The search index has the errors of a letter as `Secrets.hide` returns them. They are stored under a hash of the
+original, so an error that has changed since is simply not found. For such an error the payload is read if it is small.
+Otherwise the error is withheld, and only the page of its letter or message shows it.
+"""
+
+from collections.abc import Collection
+from hashlib import sha256
+from uuid import UUID
+
+from django.db.models.functions import Left
+from django.utils.translation import gettext as _
+
+from deadletters.contents.payloads import secrets
+from deadletters.contents.payloads.letters import get_view_version
+from deadletters.models import DeadLetter, LetterSearchEntry
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
+
+MAX_ERROR_LENGTH = 70_000
+"""The characters of an error that are indexed and returned, which is more than a page shows."""
+MAX_OCCURRENCES = 50
+ERROR_START = Left("error_text", MAX_ERROR_LENGTH)
+"""Select the error of a letter or an occurrence with this. A shorter part would not be found in the index."""
+
+Error = tuple[UUID, str]
+"""The ID of a letter or message, and one of its errors as it is stored."""
+
+
+def index_errors(letter: DeadLetter, letter_secrets: Secrets) -> dict[str, str | None]:
+    """Return `LetterSearchEntry.errors` for a letter from `read_letters`."""
+    if letter_secrets.is_empty or letter_secrets.has_decoder_error:
+        return {}
+    errors = {(letter.error_text or "")[:MAX_ERROR_LENGTH], letter.error_class, letter.error_code}
+    if letter.occurrence_count > 1:
+        errors.update(letter.occurrences.order_by("-number").values_list(ERROR_START, flat=True)[:MAX_OCCURRENCES])
+    hidden = {error: letter_secrets.hide(error) for error in errors if error}
+    return {_hash(error): None if text == error else text for error, text in hidden.items()}
+
+
+def hide_in_letter_errors(errors: Collection[Error]) -> dict[Error, str]:
+    """Return each error without its letter's secrets, or a notice instead. It must still be masked like any text."""
+    hidden = _find_indexed(errors)
+    remaining = [error for error in errors if error not in hidden]
+    letter_ids = {letter_id for letter_id, _text in remaining}
+    by_letter = secrets.load_letter_secrets(letter_ids, secrets.PAGE_SECONDS, skip_large=True)
+    return hidden | {(letter_id, text): _hide(text, by_letter[letter_id]) for letter_id, text in remaining}
+
+
+def hide_in_letter_error(letter_id: UUID, error: str) -> str:
+    """Like `hide_in_letter_errors`, for one error."""
+    if indexed := _find_indexed([(letter_id, error)]):
+        return indexed[letter_id, error]
+    return _hide(error, secrets.load_secrets(letter_id, skip_large=True))
+
+
+def hide_in_message_errors(source: str, errors: Collection[Error]) -> dict[Error, str]:
+    """Like `hide_in_letter_errors`, for messages that are queued or dead-lettered. No other message has secrets."""
+    body_ids, letter_ids = secrets.find_payloads(source, {pk for pk, text in errors if text})
+    by_body = secrets.load_body_secrets(source, body_ids.values(), secrets.PAGE_SECONDS, skip_large=True)
+    by_letter = hide_in_letter_errors([(letter_ids[pk], text) for pk, text in errors if pk in letter_ids])
+    hidden = {}
+    for pk, text in errors:
+        if pk in letter_ids:
+            hidden[pk, text] = by_letter[letter_ids[pk], text]
+        else:
+            hidden[pk, text] = _hide(text, by_body[body_ids[pk]] if pk in body_ids else Secrets())
+    return hidden
+
+
+def _find_indexed(errors: Collection[Error]) -> dict[Error, str]:
+    letter_ids = {letter_id for letter_id, text in errors if text}
+    current = LetterSearchEntry.objects.filter(rules_version=get_view_version())
+    entries = current.only("has_secrets", "errors").in_bulk(letter_ids)
+    hidden = {}
+    for letter_id, text in errors:
+        entry, start = entries.get(letter_id), text[:MAX_ERROR_LENGTH]
+        if not text or (entry and not entry.has_secrets):
+            hidden[letter_id, text] = start
+        elif entry and entry.errors and (key := _hash(start)) in entry.errors:
+            hidden[letter_id, text] = entry.errors[key] or start
+    return hidden
+
+
+def _hide(text: str, message_secrets: Secrets) -> str:
+    if text and message_secrets is UNKNOWN_SECRETS:
+        return _("Open the message or its letter to see the error.")
+    return message_secrets.hide(text[:MAX_ERROR_LENGTH])
+
+
+def _hash(error: str) -> str:
+    return sha256(error.encode()).hexdigest()[:32]

@@ -1,0 +1,244 @@
+"""Apply a JSON Patch (RFC 6902) to a payload without exposing its secrets or changing the digits of its numbers.
+
+The patch only sees the masked payload, and the secrets are restored afterwards. No outcome can therefore depend on a
+masked value.
+
+In the payload of a task, a path can start with the name of an argument, as in /arguments/order_id.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass
+from decimal import Decimal, InvalidOperation
+from typing import Any
+
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext as _
+from jsonpatch import JsonPatch, JsonPatchException, JsonPatchTestFailed
+from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer, set_pointer
+
+from deadletters.base.exceptions import field_error
+from deadletters.common.calls import read_arguments
+from deadletters.common.text import make_storable
+from deadletters.contents.payloads import editable_json
+from deadletters.contents.payloads.editable_json import DiffLine
+from deadletters.models.run_reasons import ItemReason
+from queues.core.json_text import JSONObject, RawJSON, dump_json
+from queues.masking.text import MASK, mask_text
+
+MAX_PATCH_LENGTH = 20_000
+MAX_OPERATIONS = 50
+MAX_PAYLOAD_BYTES = 1024 * 1024
+
+_REQUIRED_MEMBERS = {
+    "add": ("path", "value"),
+    "remove": ("path",),
+    "replace": ("path", "value"),
+    "move": ("from", "path"),
+    "copy": ("from", "path"),
+    "test": ("path", "value"),
+}
+
+
+class PatchMismatch(Exception):
+    """The patch cannot be applied to a payload. `params` fill the label of `reason`, and contain no payload data."""
+
+    def __init__(self, reason: ItemReason, **params: object) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.params = params
+
+
+class _Number(RawJSON):
+    """A number that keeps its digits but compares by value, as the `test` operation requires."""
+
+    def __eq__(self, other: object) -> bool:
+        with suppress(InvalidOperation):  # The exponent is too large for Decimal.
+            return isinstance(other, _Number) and Decimal(self.text) == Decimal(other.text)
+        return False
+
+    __hash__ = None  # type: ignore[assignment]
+
+
+@dataclass(frozen=True, kw_only=True)
+class PatchResult:
+    """A patched payload. `text` is unmasked JSON; `before` and `after` are masked documents."""
+
+    text: str
+    before: Any
+    after: Any
+    has_secrets: bool
+    parameters: str
+
+    @property
+    def is_changed(self) -> bool:
+        # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
+        return dump_json(self.before) != dump_json(self.after)
+
+    def diff(self) -> list[DiffLine]:
+        """Return the changed lines, with both old and new secrets masked."""
+        before, after = (
+            editable_json.strip_mask_numbers(editable_json.dump_indented(document))
+            for document in (self.before, editable_json.mask_new_secrets(self.after, self.parameters))
+        )
+        return list(editable_json.diff_lines(before, after, context=2))
+
+
+class Patch:
+    """A validated JSON Patch. The constructor raises `ValidationError` for the field "patch"."""
+
+    def __init__(self, text: str) -> None:
+        if len(text) > MAX_PATCH_LENGTH or text != make_storable(text):
+            raise _invalid(_("Enter at most %(limit)s characters of valid text.") % {"limit": f"{MAX_PATCH_LENGTH:,}"})
+        try:
+            operations = _to_dicts(editable_json.parse(text))
+        except ValidationError as error:
+            # The parser's message is about a payload, so keep only the position.
+            line = getattr(error.__cause__, "lineno", 1)
+            raise _invalid(_("The patch is not valid JSON. Check line %(line)s.") % {"line": line}) from error
+        except PatchMismatch as error:
+            raise _invalid(_("The patch contains an object with duplicate keys.")) from error
+        if not isinstance(operations, list) or not 1 <= len(operations) <= MAX_OPERATIONS:
+            raise _invalid(_("The patch must be an array of 1 to %(limit)s operations.") % {"limit": MAX_OPERATIONS})
+        if MASK in dump_json(operations):
+            raise _invalid(_("The patch must not contain masked values. Enter the whole new value."))
+        for number, operation in enumerate(operations, 1):
+            _validate_operation(number, operation)
+        self.text = text
+        self.operations: list[dict[str, Any]] = operations
+
+    def describe(self) -> list[str]:
+        """Return a line such as "move /zip → /postcode" for each operation. Values are omitted: they may be secret."""
+        lines = []
+        for operation in self.operations:
+            pointers = [operation[name] for name in _REQUIRED_MEMBERS[operation["op"]] if name != "value"]
+            lines.append(make_storable(mask_text(f"{operation['op']} {' → '.join(pointers)}")))
+        return lines
+
+    def apply(self, payload: bytes, parameters: str = "") -> PatchResult:
+        """Patch a JSON payload. Raises `PatchMismatch` unless every operation succeeds."""
+        if len(payload) > MAX_PAYLOAD_BYTES or _is_too_large(payload.decode(errors="replace")):
+            raise PatchMismatch(ItemReason.PATCH_TOO_LARGE)
+        try:
+            before, secrets = editable_json.mask_secrets(editable_json.parse(payload.decode()), parameters)
+        except (UnicodeDecodeError, ValidationError) as error:
+            raise PatchMismatch(ItemReason.PATCH_NOT_JSON) from error
+
+        try:
+            document = _to_dicts(before)
+            for number, operation in enumerate(self.operations, 1):
+                document = _apply_operation(
+                    document, number, _locate_arguments(document, number, operation, parameters)
+                )
+            after = editable_json.parse(dump_json(document))
+        except (RecursionError, ValidationError) as error:  # Nested too deeply.
+            raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
+
+        try:
+            text = dump_json(editable_json.restore_secrets(after, secrets, parameters))
+        except ValidationError as error:
+            raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET) from error
+        return PatchResult(text=text, before=before, after=after, has_secrets=bool(secrets), parameters=parameters)
+
+
+def set_arguments(text: str, parameters: str, values: Mapping[str, str]) -> str:
+    """Return the draft of a task's payload with new values, each a JSON text, for the arguments with these names.
+
+    Raises:
+        ValidationError: For the field "payload". The draft is not a task, or lacks an argument, or a value is invalid.
+    """
+    try:
+        document = _to_dicts(editable_json.parse(text))
+        for name, value in values.items():
+            pointers = [each.pointer for each in read_arguments(document, parameters) or () if each.name == name]
+            if len(pointers) != 1:
+                raise field_error("payload", _("has no single argument named %(name)s") % {"name": mask_text(name)})
+            try:
+                set_pointer(document, pointers[0], _to_dicts(editable_json.parse(value)))
+            except ValidationError as error:
+                problem = _("needs a JSON value for %(name)s; put text in double quotes") % {"name": mask_text(name)}
+                raise field_error("payload", problem, code="invalid_json") from error
+    except PatchMismatch as error:
+        raise field_error("payload", _("has duplicate keys, so it cannot be edited by name")) from error
+    return editable_json.dump_indented(document)
+
+
+def _is_too_large(text: str) -> bool:
+    return len(text) > MAX_PAYLOAD_BYTES or editable_json.has_too_many_values(text)
+
+
+def _invalid(message: str) -> ValidationError:
+    return ValidationError({"patch": ValidationError(message, code="invalid")})
+
+
+def _validate_operation(number: int, operation: Any) -> None:
+    """Check the members of an operation. The library reports most mistakes only when it applies the patch."""
+    name = operation.get("op") if isinstance(operation, dict) else None
+    if not isinstance(name, str) or name not in _REQUIRED_MEMBERS:
+        message = _("Operation %(number)s must be an object whose “op” is one of: %(names)s.")
+        raise _invalid(message % {"number": number, "names": ", ".join(_REQUIRED_MEMBERS)})
+    for member in _REQUIRED_MEMBERS[name]:
+        params = {"number": number, "member": member}
+        if member not in operation:
+            raise _invalid(_("Operation %(number)s has no “%(member)s”.") % params)
+        if member != "value":
+            try:
+                JsonPointer(operation[member])
+            except (JsonPointerException, TypeError) as error:
+                message = _("“%(member)s” in operation %(number)s must be a JSON Pointer, such as /address/zip.")
+                raise _invalid(message % params) from error
+
+
+def _locate_arguments(document: Any, number: int, operation: dict[str, Any], parameters: str) -> dict[str, Any]:
+    """Replace the paths that start with /arguments/NAME. An argument that the call lacks is a keyword argument."""
+    arguments = read_arguments(document, parameters)
+    if arguments is None or (isinstance(document, dict) and "arguments" in document):
+        return operation
+    operation = dict(operation)
+    for member in {"from", "path"}.intersection(_REQUIRED_MEMBERS[operation["op"]]):
+        match JsonPointer(operation[member]).parts:
+            case ["arguments", name, *rest] if name and not name.startswith("*"):
+                keyword = JsonPointer.from_parts(["kwargs" if isinstance(document, dict) else "1", name]).path
+                pointer = next((argument.pointer for argument in arguments if argument.name == name), keyword)
+                if pointer != keyword and not rest:
+                    # Inserting or removing a positional argument would give the later ones other names.
+                    if operation["op"] in ("remove", "move") or (operation["op"], member) == ("copy", "path"):
+                        raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number)
+                    operation["op"] = "replace" if operation["op"] == "add" else operation["op"]
+                operation[member] = pointer + JsonPointer.from_parts(rest).path
+    return operation
+
+
+def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> Any:
+    name = operation["op"]
+    try:
+        if name in ("copy", "test"):
+            source = resolve_pointer(document, operation["from" if name == "copy" else "path"])
+            if MASK in dump_json(source):
+                raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET)
+            if name == "copy":  # Older versions of the library cannot copy the whole document.
+                operation = {"op": "add", "path": operation["path"], "value": source}
+        # Older versions also insert the value without copying it, so later operations would change the patch.
+        document = JsonPatch([deepcopy(operation)]).apply(document, in_place=True)
+    except JsonPatchTestFailed as error:
+        raise PatchMismatch(ItemReason.PATCH_TEST_FAILED, number=number) from error
+    except (JsonPatchException, JsonPointerException, TypeError, ValueError) as error:
+        # The library's messages quote the payload, so they are not stored.
+        raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number) from error
+    # Each copy can double the size of the document.
+    if name == "copy" and _is_too_large(dump_json(document)):
+        raise PatchMismatch(ItemReason.PATCH_TOO_LARGE)
+    return document
+
+
+def _to_dicts(value: Any) -> Any:
+    """Convert a result of `editable_json.parse` to the dicts and lists that the library works on."""
+    if isinstance(value, JSONObject):
+        members = {key: _to_dicts(child) for key, child in value}
+        if len(members) < len(value):
+            raise PatchMismatch(ItemReason.PATCH_DUPLICATE_KEYS)
+        return members
+    if isinstance(value, list):
+        return [_to_dicts(child) for child in value]
+    return _Number(value.text) if isinstance(value, RawJSON) else value

@@ -1,0 +1,157 @@
+"""Load the `Secrets` that must be hidden in the errors of stored letters and queued messages.
+
+This decodes payloads. A page that does not show them uses `payloads.page_errors` instead.
+"""
+
+import math
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from itertools import accumulate
+from typing import Any
+from uuid import UUID
+
+from django.db.models import F, Q, QuerySet
+
+from deadletters.contents.payloads.letters import (
+    LETTERS_PER_QUERY,
+    MAX_JSON_LENGTH,
+    PARAMETERS,
+    SMALL_BYTES,
+    mask_column,
+    mask_letter,
+    read_batch,
+    read_letters,
+    select_json,
+    select_payload,
+    select_size,
+)
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.models import DeadLetter
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
+from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent
+
+PAGE_SECONDS = 2
+LARGE_BYTES_PER_PAGE = 100_000
+"""Queued messages are not indexed, so a list of them also reads bodies over `SMALL_BYTES`, up to this total."""
+_MODELS: dict[str, Any] = {INBOX: InboxMessage, OUTBOX: OutboxMessage, PERSPECTIVES: PerspectiveEvent}
+_BODY_MODELS: dict[str, Any] = _MODELS | {PERSPECTIVES: StoredEvent}
+
+
+def load_letter_secrets(
+    letter_ids: Collection[UUID], seconds: float = math.inf, *, skip_large: bool = False
+) -> dict[UUID, Secrets]:
+    """Return the secrets of each letter. Those that were skipped or not read within `seconds` hide the whole error."""
+    deadline = time.monotonic() + seconds
+    secrets = dict.fromkeys(letter_ids, UNKNOWN_SECRETS)
+    for letter_id, letter in read_letters(list(secrets), smallest_first=True, skip_large=skip_large):
+        if not isinstance(letter, Exception):
+            secrets[letter_id] = mask_letter(letter).secrets
+        if time.monotonic() >= deadline:
+            break
+    return secrets
+
+
+def load_secrets(letter_id: UUID, *, skip_large: bool = False) -> Secrets:
+    """Like `load_letter_secrets`, for one letter and with one query."""
+    letter = dict(read_batch([letter_id], skip_large=skip_large)).get(letter_id)
+    return mask_letter(letter).secrets if isinstance(letter, DeadLetter) else UNKNOWN_SECRETS
+
+
+def hide_secrets(letter_id: UUID, error: str) -> str:
+    """Hide the secrets of one letter in any of its errors."""
+    return error and load_secrets(letter_id).hide(error)
+
+
+class LazySecrets:
+    """Like `hide_secrets`, for a loop over letters that may not need their secrets. It reads ahead to save queries."""
+
+    def __init__(self, letter_ids: Sequence[UUID]) -> None:
+        self._letter_ids = letter_ids
+        self._loaded: dict[UUID, Secrets] = {}
+
+    def hide(self, letter_id: UUID, error: str) -> str:
+        if letter_id not in self._loaded:
+            upcoming = self._letter_ids[self._letter_ids.index(letter_id) :][:LETTERS_PER_QUERY]
+            self._loaded = load_letter_secrets(upcoming, PAGE_SECONDS)
+        secrets = self._loaded[letter_id]
+        return hide_secrets(letter_id, error) if secrets is UNKNOWN_SECRETS else secrets.hide(error)
+
+
+def load_message_secrets(
+    source: str, message_ids: Collection[UUID], seconds: float | None = None
+) -> defaultdict[UUID, Secrets]:
+    """Like `load_letter_secrets`, for messages that are queued or dead-lettered. Any other message has no secrets."""
+    if seconds is None:
+        seconds = PAGE_SECONDS
+    deadline = time.monotonic() + seconds
+    body_ids, letter_ids = find_payloads(source, message_ids)
+    by_body = load_body_secrets(source, body_ids.values(), seconds)
+    by_letter = load_letter_secrets(letter_ids.values(), deadline - time.monotonic())
+    secrets = defaultdict(Secrets, {pk: by_body[body_id] for pk, body_id in body_ids.items()})
+    secrets.update({pk: by_letter[letter_id] for pk, letter_id in letter_ids.items()})
+    return secrets
+
+
+def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID, UUID], dict[UUID, UUID]]:
+    """Return where the original payloads are: the IDs of queued bodies and the IDs of letters, each by message ID."""
+    if not message_ids or source not in _MODELS:
+        return {}, {}
+    rows = _MODELS[source].objects.filter(pk__in=message_ids)
+    # With F(), because Django 5.2.0 drops a repeated field name.
+    queued = rows.values_list("pk", F("event_id" if source == PERSPECTIVES else "pk"), "dead_letter_id")
+    body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
+    # A recovered message may carry an edit, so its letter is read instead.
+    letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
+    if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
+        letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
+        for letter_id, *ids in letters.values_list("pk", "source_id", "original_id"):
+            letter_ids |= dict.fromkeys(gone.intersection(ids), letter_id)
+    return body_ids, letter_ids
+
+
+def load_body_secrets(
+    source: str, body_ids: Collection[UUID], seconds: float, *, skip_large: bool = False
+) -> dict[UUID, Secrets]:
+    """Like `load_letter_secrets`, for the bodies from `find_payloads`."""
+    if not body_ids:
+        return {}
+    deadline = time.monotonic() + seconds
+    readable = set(body_ids) - _find_large_bodies(source, body_ids) if skip_large else body_ids
+    secrets = {}
+    for body_id, body_secrets in _read_bodies(source, readable):
+        secrets[body_id] = body_secrets
+        if time.monotonic() >= deadline:
+            break
+    else:
+        secrets = dict.fromkeys(readable, Secrets()) | secrets  # An event can be missing.
+    return dict.fromkeys(body_ids, UNKNOWN_SECRETS) | secrets
+
+
+def _find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
+    """Return the bodies that do not fit in `LARGE_BYTES_PER_PAGE`."""
+    bodies = _BODY_MODELS[source].objects.filter(pk__in=body_ids).annotate(size=select_size("event_data", "metadata"))
+    sizes = dict(bodies.filter(size__gt=SMALL_BYTES).order_by("size", "pk").values_list("pk", "size"))
+    return {pk for pk, total in zip(sizes, accumulate(sizes.values()), strict=True) if total > LARGE_BYTES_PER_PAGE}
+
+
+def _read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID, Secrets]]:
+    """Read the small bodies with one query, and each large one with another."""
+    model, type_field = _BODY_MODELS[source], "event_type" if source == PERSPECTIVES else "message_type"
+
+    def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
+        payload = select_payload(F("event_data"), length + 1)
+        metadata = select_json(F("metadata"), min(length, MAX_JSON_LENGTH) + 1)
+        rows: QuerySet[Any] = model.objects.filter(pk__in=ids)
+        return rows.values_list("pk", type_field, PARAMETERS, payload, metadata)
+
+    for row in select(body_ids, SMALL_BYTES):
+        pk, _message_type, _parameters, data, metadata = row
+        is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
+        bodies = select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]
+        for pk, message_type, parameters, data, metadata in bodies:
+            payload = mask_payload(
+                data or b"", source=source, message_type=message_type, metadata=metadata, parameters=parameters
+            )
+            yield pk, Secrets(payload, mask_column(metadata))

@@ -1,0 +1,86 @@
+"""Remember erased subjects by a keyed hash, so that no archive, late report or subject rule brings them back.
+
+The key is in the settings and never in the database, so a copy of the database cannot confirm a guess at an ID.
+"""
+
+import json
+from collections.abc import Sequence
+from uuid import UUID
+
+from django.conf import settings
+from django.db.models import QuerySet
+from django.utils.crypto import salted_hmac
+
+from deadletters.common.failures.failure import Subject
+from deadletters.conf import conf
+from deadletters.contents.subjects.finding import Finding, find_subjects
+from deadletters.contents.subjects.rules import load_rules
+from deadletters.models import DeadLetter, DeadLetterSubject, Erasure
+from queues.db import fetch_all
+
+
+def get_keys() -> Sequence[str | bytes]:
+    """Return the keys that an erasure may have used. New erasures use the first."""
+    return [*conf().erasure_keys, settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS]
+
+
+def get_key_id(key: str | bytes) -> str:
+    return salted_hmac("deadletters.erasure.key", "", secret=key, algorithm="sha256").hexdigest()[:16]
+
+
+def get_digests(subject_type: str, subject_id: str) -> list[str]:
+    """Return the hash of a subject under each of `get_keys()`."""
+    value = json.dumps([subject_type, subject_id])
+    return [salted_hmac("deadletters.erasure", value, secret=key, algorithm="sha256").hexdigest() for key in get_keys()]
+
+
+def lock_erasures(*, is_shared: bool) -> None:
+    """Keep an erasure from starting while earlier failures get subjects, because neither would see the other."""
+    function = "pg_advisory_xact_lock_shared" if is_shared else "pg_advisory_xact_lock"
+    fetch_all(f"SELECT {function}(hashtext('deadletters_erasures'))", [])
+
+
+def select_unverifiable() -> QuerySet[Erasure]:
+    """Return the erasures whose key is no longer in the settings. Any subject could be theirs."""
+    return Erasure.objects.exclude(key_id__in=map(get_key_id, get_keys()))
+
+
+def is_verifiable(erasure: Erasure) -> bool:
+    return erasure.key_id in map(get_key_id, get_keys())
+
+
+def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Erasure]:
+    """Map (letter id, subject) to an erasure of that subject which started after the letter last failed.
+
+    An erasure that is not `is_verifiable` matches every subject.
+    """
+    findings = [finding for finding in findings if finding.subjects and finding.precedes_erasure]
+    if not findings:
+        return {}
+    later = Erasure.objects.filter(started_at__gte=min(finding.failed_at for finding in findings))
+    digests = {subject: get_digests(subject.type, subject.id) for each in findings for subject in each.subjects}
+    unverifiable = list(later & select_unverifiable())
+    matching = list(later.filter(digest__in=[digest for group in digests.values() for digest in group]))
+    result: dict[tuple[UUID, Subject], Erasure] = {}
+    for finding in findings:
+        # Some sources, such as RabbitMQ, round down to whole seconds. A later failure must not pass for an earlier one.
+        failed_at = finding.failed_at.replace(microsecond=finding.failed_at.microsecond or 999_999)
+        for subject in finding.subjects:
+            for erasure in [*unverifiable, *(each for each in matching if each.digest in digests[subject])]:
+                is_in_scope = erasure.sources is None or finding.source in erasure.sources
+                if is_in_scope and failed_at <= erasure.started_at:
+                    result[finding.letter_id, subject] = erasure
+    return result
+
+
+def find_erased_letters(letter_ids: Sequence[UUID]) -> dict[UUID, Erasure]:
+    """Return the letters that an erasure would have deleted, had they been stored then. See `find_erasures`."""
+    latest = Erasure.objects.order_by("pk").values_list("started_at", flat=True).last()
+    if latest is None:
+        return {}
+    earlier = DeadLetter.objects.filter(pk__in=letter_ids, dead_lettered_at__lte=latest).values_list("pk", flat=True)
+    findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
+    for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
+        findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
+    erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
+    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}  # A verifiable erasure wins.

@@ -1,0 +1,113 @@
+"""The fields from which a subject rule can be made, and what a rule would find in recent letters."""
+
+import json
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Any
+from uuid import UUID
+
+from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
+from deadletters.contents.payloads.letters import mask_letter, read_letters
+from deadletters.contents.subjects import erased
+from deadletters.contents.subjects.expressions import is_id, read_document
+from deadletters.contents.subjects.finding import find_subjects
+from deadletters.models import DeadLetter, SubjectRule
+from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
+from queues.masking.text import mask_text
+
+SAMPLE_SIZE = 100
+SAMPLE_SECONDS = 1
+RECENT_LETTERS = 5_000
+"""A preview takes its sample from this many of the source's newest letters."""
+MAX_FIELDS = 100
+MAX_EXAMPLES = 8
+
+_ID_NAME = re.compile(r"(?:(\w+?)[_.]|(\w*?[a-z])(?=[A-Z]))(?i:ids?|uuid|pk|number|ref|reference|slug)(?:\[\])?$")
+_CONTAINERS = ("arguments", "body", "data", "payload")
+
+
+def list_fields(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the first ID of each field, by its expression. The payload's fields come first, then the headers."""
+    fields: dict[str, Any] = {}
+    roots = {"arguments": document["arguments"]}
+    args, kwargs = document.get("args"), document.get("kwargs")
+    if not (isinstance(args, list) and isinstance(kwargs, dict)):
+        roots["body"] = document["body"]
+    elif document["arguments"].keys() <= kwargs.keys():  # The names of the positional arguments are unknown.
+        roots |= {f"args[{index}]": value for index, value in enumerate(args[:MAX_FIELDS])}
+    roots |= {name: document.get(name) for name in ("headers", "properties")}
+    if "body" not in roots and isinstance(headers := roots["headers"], dict):
+        roots["headers"] = {name: value for name, value in headers.items() if name not in PROTOCOL_HEADERS}
+    for name, root in roots.items():
+        for expression, value in _walk(root, name):
+            if len(fields) == MAX_FIELDS:
+                return fields
+            if expression not in fields and mask_text(expression) == expression:
+                fields[expression] = value
+    return fields
+
+
+def guess_subject_type(expression: str) -> str:
+    """Return "order" for a field such as `order_id`, `orderId` or `order.id`, or "" if it does not look like an ID."""
+    match = _ID_NAME.search(expression.replace("[].", "."))
+    name = (match[1] or match[2]) if match else ""
+    return "" if name in _CONTAINERS else name.lower()
+
+
+def suggest_fields() -> list[dict[str, Any]]:
+    """Return the payload fields that look like IDs in the newest letters, the most common first."""
+    counts: Counter[tuple[str, str]] = Counter()
+    examples: dict[tuple[str, str], dict[str, Any]] = {}
+    newest = DeadLetter.objects.order_by("-dead_lettered_at").values_list("pk", flat=True)
+    for letter, document in _read_documents(list(newest[:SAMPLE_SIZE])):
+        for expression, value in list_fields(document).items():
+            if not expression.startswith(("headers", "properties")) and (name := guess_subject_type(expression)):
+                key = (letter.source_table, expression)
+                counts[key] += 1
+                example = {"letter_id": letter.pk, "source": letter.source_table, "value": str(value)}
+                examples.setdefault(key, {**example, "expression": expression, "subject_type": name})
+    return [{**examples[key], "count": count} for key, count in counts.most_common(MAX_EXAMPLES)]
+
+
+def preview_rule(rule: SubjectRule) -> dict[str, Any]:
+    """Return what a rule, which need not be saved, finds in the newest letters to which it applies."""
+    letters = DeadLetter.objects.filter(source_table=rule.source) if rule.source else DeadLetter.objects.all()
+    newest = letters.order_by("-dead_lettered_at").values_list("pk", "source_table", "message_type")[:RECENT_LETTERS]
+    sample = islice((pk for pk, source, message_type in newest if rule.matches(source, message_type)), SAMPLE_SIZE)
+    findings = find_subjects(list(sample), [rule], seconds=SAMPLE_SECONDS)
+    erasures = erased.find_erasures(findings)
+    found = [[subject for subject in each.subjects if (each.letter_id, subject) not in erasures] for each in findings]
+    counts = Counter(subject for subjects in found for subject in subjects)
+    return {
+        "checked": len(found),
+        "matched": sum(map(bool, found)),
+        "examples": counts.most_common(MAX_EXAMPLES),
+        "has_lost_key": erased.select_unverifiable().exists(),
+    }
+
+
+def _read_documents(letter_ids: list[UUID]) -> Iterator[tuple[DeadLetter, dict[str, Any]]]:
+    deadline = time.monotonic() + SAMPLE_SECONDS
+    for _letter_id, letter in read_letters(letter_ids):
+        if not isinstance(letter, Exception):
+            yield letter, read_document(mask_letter(letter))
+        if time.monotonic() >= deadline:
+            return
+
+
+def _walk(value: Any, expression: str) -> Iterator[tuple[str, Any]]:
+    if len(expression) > MAX_EXPRESSION_LENGTH:
+        return
+    if isinstance(value, dict):
+        for key, item in value.items():
+            if key:
+                name = key if re.fullmatch(r"[A-Za-z_]\w*", key, re.ASCII) else json.dumps(key)
+                yield from _walk(item, f"{expression}.{name}")
+    elif isinstance(value, list):
+        for item in value:
+            yield from _walk(item, f"{expression}[]")
+    elif is_id(value):
+        yield expression, value

@@ -1,0 +1,144 @@
+"""Run subject rules on stored letters. Nothing here writes, and no rule or letter can make it raise."""
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cache
+from itertools import chain
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
+from deadletters.contents.payloads.letters import LETTER_PAYLOAD, mask_letter, read_letters, select_payload
+from deadletters.contents.subjects import expressions
+from deadletters.models import DeadLetterPayload, SubjectRule
+from deadletters.models.subjects import estimate_growth
+from queues.db import fetch_all, uuid_array
+from queues.logs import get_logger
+
+log = get_logger(__name__)
+
+MAX_COST = 16 * 1024 * 1024
+"""A rule cannot be interrupted, so it is not started if its `estimate_growth` times the letter's bytes exceeds this."""
+SMALL_LENGTH = 16 * 1024
+"""Contents below this length are read together with the list of letters."""
+
+
+@dataclass
+class Finding:
+    """A letter, and the subjects that were found in it.
+
+    Attributes:
+        precedes_erasure: Some subject has been erased since the letter last failed.
+        reset_at: When the letter's search entry was last reset. A finding is not saved after another reset.
+        rules: The rules that match the letter's source and type.
+        was_unregistered: See `MaskedLetter.was_unregistered`.
+        problem: Why subjects may be missing, or "".
+    """
+
+    letter_id: UUID
+    source: str
+    message_type: str
+    failed_at: datetime
+    precedes_erasure: bool
+    occurrence_count: int
+    edited_version: int | None
+    reset_at: datetime | None
+    rules: Sequence[SubjectRule] = ()
+    subjects: list[Subject] = field(default_factory=list)
+    was_unregistered: bool = False
+    problem: str = ""
+
+
+def find_subjects(
+    letter_ids: Sequence[UUID], rules: Sequence[SubjectRule], *, seconds: float = math.inf, max_cost: int = MAX_COST
+) -> list[Finding]:
+    """Return a finding for each letter that exists. Stop after `seconds`, but not before the first letter."""
+
+    @cache
+    def match_rules(source: str, message_type: str) -> list[SubjectRule]:
+        return [rule for rule in rules if rule.matches(source, message_type)]
+
+    deadline = time.monotonic() + seconds
+    findings, small = [], {}
+    rows = fetch_all(
+        "SELECT * FROM deadletters_read_for_rules(%s::uuid[], %s)",
+        [uuid_array(letter_ids), SMALL_LENGTH if rules else 0],
+    )
+    for row in rows:
+        finding = Finding(
+            letter_id=row.letter_id,
+            source=row.source,
+            message_type=row.message_type,
+            failed_at=row.failed_at,
+            precedes_erasure=row.precedes_erasure,
+            occurrence_count=row.occurrence_count,
+            edited_version=row.edited_version,
+            reset_at=row.reset_at,
+        )
+        finding.rules = match_rules(finding.source, finding.message_type)
+        findings.append(finding)
+        contents = (row.payload_start, row.metadata_start, row.worker_view or "")
+        if finding.rules and row.payload_start and max(map(len, contents)) < SMALL_LENGTH:
+            small[finding.letter_id] = SimpleNamespace(
+                pk=finding.letter_id,
+                edited_version=finding.edited_version,
+                source_table=finding.source,
+                message_type=finding.message_type,
+                payload_start=row.payload_start,
+                metadata_start=row.metadata_start,
+                parameters=row.parameters,
+                worker_view=row.worker_view,
+            )
+
+    unread = {finding.letter_id: finding for finding in findings if finding.rules}
+    large = [letter_id for letter_id in unread if letter_id not in small]
+    for letter_id, letter in chain(small.items(), read_letters(large, smallest_first=True) if large else ()):
+        finding = unread.pop(letter_id)
+        if isinstance(letter, Exception):
+            finding.problem = type(letter).__name__
+        else:
+            for version in _iter_versions(letter, finding):
+                _run_rules(finding, version, max_cost)
+        finding.subjects = list(dict.fromkeys(finding.subjects))
+        if finding.problem:
+            log.warning("subject_rules_failed", dead_letter_id=str(letter_id), error=finding.problem)
+        if time.monotonic() >= deadline:
+            break
+    return [finding for finding in findings if finding.letter_id not in unread]
+
+
+def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
+    """Yield the letter once for each version of its payload, so that an edit removes no subjects."""
+    yield letter
+    for number in range(1, finding.edited_version or 1):
+        versions = DeadLetterPayload.objects.filter(dead_letter=finding.letter_id, version=number)
+        for payload in versions.values_list(select_payload(LETTER_PAYLOAD), flat=True):
+            letter.payload_start = payload
+            yield letter
+
+
+def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
+    size = len(letter.worker_view or letter.payload_start) + len(letter.metadata_start)
+    keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
+    view = mask_letter(letter, keys)
+    finding.was_unregistered = view.was_unregistered
+    document = None
+    for rule in finding.rules:
+        if size * estimate_growth(rule.expression) > max_cost:
+            finding.problem = "too expensive"
+            continue
+        try:
+            if document is None:
+                document = expressions.read_document(view, keys)
+            subjects = expressions.evaluate(rule, document, limit=DEFAULT_LIMITS.subjects + 1)
+            finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
+            if len(subjects) > DEFAULT_LIMITS.subjects:
+                finding.problem = "too many subjects"
+            if view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
+                finding.problem = "payload not fully read"
+        except Exception as error:  # Its message could quote the letter.
+            finding.problem = type(error).__name__

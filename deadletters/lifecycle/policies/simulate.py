@@ -1,0 +1,195 @@
+"""Preview the effect of a policy change on existing letters."""
+
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from functools import partial
+from uuid import UUID
+
+from django.forms.models import model_to_dict
+
+from deadletters.base.display.sections import load_section
+from deadletters.lifecycle.policies import apply, queries
+from deadletters.lifecycle.policies.decisions import FailureKind, LetterDecision, choose_policies, decide
+from deadletters.lifecycle.policies.queries import PolicyScope, ScanCursor
+from deadletters.lifecycle.rules import Decision
+from deadletters.models import DeadLetter, RecoveryPolicy
+from queues.masking.text import mask_text
+from queues.store.controls import database_now
+
+SIMULATE_SECONDS = 2.0
+BATCH_ROWS = 500
+"""A batch must fit into `SIMULATE_SECONDS` even with hundreds of policies, or nothing is counted."""
+MAX_COUNTED = 10_000
+"""A simulation stops after finding this many affected letters."""
+SAMPLE_SIZE = 5
+
+
+class Effect(StrEnum):
+    """The effect of a policy change on one letter."""
+
+    DUE = "would become due now"
+    LATER = "would be recovered later"
+    AWAITS_HANDLER = "would wait for a handler"
+    UNPARSED = "would wait until a worker has parsed the error"
+    GIVEN_UP = "would be given up"
+    HELD = "would be held"
+    MANUAL = "would no longer be automatic"
+
+
+Decisions = Mapping[UUID, tuple[LetterDecision, LetterDecision]]
+"""The decisions for letters before and after a change."""
+
+_EFFECT_BY_DECISION = {
+    Decision.DUE: Effect.DUE,
+    Decision.AWAITS_HANDLER: Effect.AWAITS_HANDLER,
+    Decision.GIVEN_UP: Effect.GIVEN_UP,
+    Decision.HELD: Effect.HELD,
+    Decision.MANUAL: Effect.MANUAL,
+    Decision.LINKED_TASK: Effect.MANUAL,
+    Decision.HAS_WARNINGS: Effect.MANUAL,
+    Decision.IN_FLIGHT: Effect.MANUAL,
+    Decision.AWAITS_GROUP: Effect.UNPARSED,
+    Decision.EXHAUSTED: Effect.HELD,
+    Decision.NO_RETRIES_LEFT: Effect.MANUAL,
+}
+"""The other decisions that a policy change can lead to all mean that the letter waits."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class PolicyChange:
+    """A change to one policy. `before` is None for a new policy, and `after` is None for a deleted one."""
+
+    before: RecoveryPolicy | None
+    after: RecoveryPolicy | None
+
+    def get_policy_sets(
+        self, policies: Sequence[RecoveryPolicy]
+    ) -> tuple[Sequence[RecoveryPolicy], Sequence[RecoveryPolicy]]:
+        """Return all policies before and after the change. `policies` may be from either side of it."""
+        changed_ids = {policy.pk for policy in (self.before, self.after) if policy}
+        unchanged = [policy for policy in policies if policy.pk not in changed_ids]
+        return [*unchanged, *filter(None, [self.before])], [*unchanged, *filter(None, [self.after])]
+
+    def get_scopes(self) -> Sequence[PolicyScope]:
+        """Return the policy's scopes before and after the change, which may overlap. A rename affects none."""
+        before, after = (policy and model_to_dict(policy, exclude=["name"]) for policy in (self.before, self.after))
+        if before == after:
+            return []
+        return list(dict.fromkeys(PolicyScope.of(policy) for policy in (self.before, self.after) if policy))
+
+
+@dataclass(kw_only=True)
+class Simulation:
+    """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked.
+
+    `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
+    `automated` counts the letters that needed a person, and are then recovered. `automated_by_others` counts those of
+    them to which another policy applies.
+    """
+
+    decisions: Counter[Decision] = field(default_factory=Counter)
+    letter_ids: dict[Effect, list[UUID]] = field(default_factory=dict)
+    automated: int = 0
+    automated_by_others: int = 0
+    scanned: int = 0
+    is_complete: bool = False
+
+    @property
+    def counts(self) -> Mapping[Effect, int]:
+        return {effect: len(self.letter_ids[effect]) for effect in Effect if effect in self.letter_ids}
+
+    @property
+    def effects(self) -> Sequence[Mapping[str, object]]:
+        """The label, count and sample letter ids of each effect."""
+        return [
+            {"label": effect.value, "count": count, "samples": self.letter_ids[effect][:SAMPLE_SIZE]}
+            for effect, count in self.counts.items()
+        ]
+
+    def add(self, decisions: Decisions, policy: RecoveryPolicy | None) -> None:
+        """Count a batch of letters. `policy` is the changed policy, or None if the change deletes it."""
+        for letter_id, (old, new) in decisions.items():
+            if policy and new.policy_id and new.policy_id == policy.pk:
+                self.decisions[get_outlook(new)] += 1
+            before, after = (_EFFECT_BY_DECISION.get(get_outlook(row), Effect.LATER) for row in (old, new))
+            if before is not after:
+                self.letter_ids.setdefault(after, []).append(letter_id)
+            if before is Effect.MANUAL and get_outlook(new) in (Decision.DUE, Decision.SCHEDULED):
+                self.automated += 1
+                if not policy or new.policy_id != policy.pk:
+                    self.automated_by_others += 1
+
+    def describe(self) -> str:
+        """Summarise the result in one sentence."""
+        summary = ", ".join(f"{count:,} {effect.value}" for effect, count in self.counts.items())
+        if self.is_complete:
+            return f"With this change {summary}." if summary else "No existing letters are affected."
+        return f"Of the newest {self.scanned:,} matching letters, {summary or 'none are affected'}."
+
+    def as_json(self) -> Mapping[str, object]:
+        counts = {effect.name.lower(): count for effect, count in self.counts.items()}
+        return {"counts": counts, "complete": self.is_complete}
+
+
+def simulate(change: PolicyChange, *, seconds: float | None = None) -> Simulation:
+    """Compute the effect of a change without saving anything. Returns a partial result after `seconds`."""
+    if seconds is None:
+        seconds = SIMULATE_SECONDS
+    deadline = time.monotonic() + seconds
+    before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
+    now = database_now()
+    simulation = Simulation()
+    seen: set[UUID] = set()
+
+    def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Decisions, ScanCursor | None]:
+        batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
+        ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
+        if scope.message_type:
+            ids = exclude_masked_types(ids)
+        old = decide(ids, now=now, policies=before)
+        new = decide(ids, now=now, policies=after, reschedule=True)
+        return {pk: (old[pk], new[pk]) for pk in old if pk in new}, batch.cursor
+
+    for scope in change.get_scopes():
+        cursor: ScanCursor | None = None
+        while True:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0 or sum(simulation.counts.values()) >= MAX_COUNTED:
+                return simulation
+            batch = load_section("policy simulation", partial(load_batch, scope, cursor), seconds=remaining)
+            if batch.value is None:
+                return simulation
+            decisions, cursor = batch.value
+            if cursor is None:
+                break
+            seen.update(decisions)
+            simulation.scanned = len(seen)
+            simulation.add(decisions, change.after)
+    simulation.is_complete = True
+    return simulation
+
+
+def choose_policies_with(policy: RecoveryPolicy, kinds: Sequence[FailureKind]) -> list[RecoveryPolicy]:
+    """Return the policies that would apply to these failures if `policy` were saved."""
+    _, policies = PolicyChange(before=None, after=policy).get_policy_sets(list(RecoveryPolicy.objects.all()))
+    return choose_policies(kinds, policies)
+
+
+def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
+    """Leave out letters whose type or linked task is masked. A count must not show whether it matches a pattern."""
+    types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
+    return [pk for pk, name, links in types if all(mask_text(each) == each for each in [name, *dict(links or [])])]
+
+
+def apply_change(change: PolicyChange) -> None:
+    """Create the jobs that update existing letters. Call this in the transaction that saves the change."""
+    for scope in change.get_scopes():
+        apply.enqueue_policy_update(scope)
+
+
+def get_outlook(row: LetterDecision) -> Decision:
+    """Return a decision, but count a wait for another delivery as scheduled if a retry follows it."""
+    return Decision.SCHEDULED if row.decision is Decision.IN_FLIGHT and row.next_recovery_at else row.decision

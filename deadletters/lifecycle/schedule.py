@@ -1,0 +1,11 @@
+"""The recovery schedule, which is a beat entry that an administrator can edit."""
+
+from deadletters.base.wakeups import SCHEDULER
+from queues.schedule import Entry, get_timetable
+
+RECOVERY_SCHEDULE = Entry(name="dead letters: recover due letters", task=SCHEDULER.task, role="recovery", seconds=60)
+
+
+def is_recovery_enabled() -> bool:
+    """Return whether letters may be recovered without a person asking for it. Makes at most one query."""
+    return get_timetable(RECOVERY_SCHEDULE).is_enabled

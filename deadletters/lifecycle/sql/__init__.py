@@ -1,0 +1,223 @@
+"""The SQL functions and triggers that change letters, and the values of their placeholders.
+
+- `rules/` decides what may happen to a letter. Start with `policies.sql`.
+- `arrival/` creates letters from failed messages.
+- `triage/` counts, edits, archives and deletes letters.
+- `recovery/` sends letters again, and records the outcomes.
+
+See `queues.sql` for how the files are rendered.
+"""
+
+from collections.abc import Iterable, Mapping
+from enum import Enum
+from pathlib import Path
+
+from psycopg.sql import Literal
+
+from deadletters.common.failures.reasons import LOST_WORKER_REASONS
+from deadletters.lifecycle import rules
+from deadletters.models import Disposition, RecoveryStatus
+from deadletters.models.activity import ERASED
+from deadletters.models.letters import WAIT_KEY_SQL
+from deadletters.models.sources import WORKER_TIMEOUT
+from deadletters.models.subjects import RULE_POSITION
+from queues.core.dead_letters import REMOTE_PREFIX
+from queues.models import InboxMessage, PerspectiveEvent
+from queues.sql import CONSTANTS as QUEUE_CONSTANTS
+from queues.sql import WORK_TABLES, name_constants, render_files
+
+SQL_DIR = Path(__file__).parent
+# In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
+FILES = [
+    "rules/letters.sql",
+    "rules/lifecycle.sql",
+    "rules/progress.sql",
+    "rules/warnings.sql",
+    "rules/repeats.sql",
+    "arrival/fingerprints.sql",
+    "rules/builds.sql",
+    "triage/samples.sql",
+    "triage/counts.sql",
+    "rules/policies.sql",
+    "arrival/subjects.sql",
+    "arrival/move.sql",
+    "arrival/move_calls.sql",
+    "arrival/hooks.sql",
+    "arrival/broker.sql",
+    "arrival/connectors.sql",
+    "recovery/receipts.sql",
+    "recovery/remote.sql",
+    "recovery/pollers.sql",
+    "arrival/task_counts.sql",
+    "recovery/emit.sql",
+    "rules/rejections.sql",
+    "recovery/recover.sql",
+    "recovery/withdraw.sql",
+    "triage/triage.sql",
+    "arrival/events.sql",
+    "triage/edits.sql",
+    "triage/purge.sql",
+    "triage/archive.sql",
+    "triage/search.sql",
+    "recovery/build_retries.sql",
+    "recovery/schedule.sql",
+    "recovery/runs.sql",
+    "recovery/timeouts.sql",
+    "recovery/probes.sql",
+    "rules/waits.sql",
+]
+
+
+def _render_values(values: Iterable[object]) -> str:
+    return ", ".join(Literal(value.value if isinstance(value, Enum) else value).as_string(None) for value in values)
+
+
+def _render_rows(rows: Iterable[Iterable[object]]) -> str:
+    return ",\n           ".join(f"({_render_values(row)})" for row in rows)
+
+
+CONSTANTS = {
+    **QUEUE_CONSTANTS,
+    **name_constants(RecoveryStatus, Disposition),
+    "wait_key": WAIT_KEY_SQL,
+    "erased": ERASED,
+    "rule_position": str(RULE_POSITION),
+    "remote_prefix": REMOTE_PREFIX,
+    "worker_timeout": f"interval '{WORKER_TIMEOUT.total_seconds():g} seconds'",
+    "lost_worker_reasons": _render_values(LOST_WORKER_REASONS),
+    "transitions": _render_rows(
+        (row.event, status, row.to_status) for row in rules.TRANSITIONS for status in row.from_statuses
+    ),
+    "status_names": f"ARRAY[{_render_values(RecoveryStatus.names)}]",
+    "hold_reasons": f"ARRAY[{_render_values(rules.HOLD_REASONS)}]",
+    "needs_build_refusals": _render_values(rules.NEEDS_BUILD_REFUSALS),
+    "warning_rules": _render_rows(
+        (code, rule.warning_class, rule.after_timeout, rule.with_receipts) for code, rule in rules.WARNING_RULES.items()
+    ),
+    "outcome_timeout": f"interval '{rules.OUTCOME_TIMEOUT.total_seconds():g} seconds'",
+    "max_retry_delay": f"interval '{rules.MAX_RETRY_DELAY.days} days'",
+    "max_handler_recoveries": str(rules.MAX_HANDLER_RECOVERIES),
+    "max_repeats": str(rules.MAX_REPEATS),
+    "first_repeat_interval": f"interval '{rules.FIRST_REPEAT_INTERVAL.total_seconds():g} seconds'",
+}
+
+_WORK_COLUMNS = [
+    *("stream_id", "partition_number", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at"),
+    *("priority", "position", "delays", "releases", "suspect", "cycle", "lease_token", "started_at", "max_attempts"),
+    *("max_delays", "dead_letter_id", "recovery_item_id", "only_generation", "status", "failure_reason"),
+]
+_MESSAGE_COLUMNS = [*_WORK_COLUMNS, "scope", "is_event", "flags"]
+SNAPSHOT_COLUMNS: Mapping[str, list[str]] = {
+    "wh_inbox": [
+        *(*_MESSAGE_COLUMNS, "handler_name", "received_at", "source_service_id", "source_commit_sequence"),
+        "chain_emitted_at",
+    ],
+    "wh_outbox": [*_MESSAGE_COLUMNS, "envelope_type", "created_at", "published_at"],
+    "wh_perspective_events": [*_WORK_COLUMNS, "event_id", "created_at", "claimed_at"],
+}
+"""The columns saved in `DeadLetter.source_row`. The id, type, payload and error have their own columns."""
+
+
+def _build_snapshot_sql(columns: list[str]) -> str:
+    # to_jsonb on a row is three times faster than jsonb_build_object.
+    names = ", ".join(f"g.{name}" for name in columns)
+    return f"(SELECT to_jsonb(k) FROM (SELECT {names}) k)"  # noqa: S608 - columns of this module
+
+
+_MESSAGE_STATUS = InboxMessage._meta.get_field("status").db_default
+_EVENT_STATUS = PerspectiveEvent._meta.get_field("status").db_default
+
+_MESSAGE_PLACEHOLDERS = {
+    "message_type": "g.message_type",
+    "destination": "NULL::text",
+    "perspective_name": "NULL::text",
+    "envelope": "jsonb_build_object('event_data', g.event_data, 'metadata', g.metadata)",
+    "metadata": "g.metadata",
+    "envelope_raw": "g.envelope_raw",
+    "from_event": "",
+    "restore_raw": "l.envelope_raw",
+    "blocks_stream": "false",
+}
+_METADATA = """CASE
+           WHEN s.original_id IS NOT DISTINCT FROM l.original_id OR jsonb_typeof(l.metadata) <> 'object' THEN l.metadata
+           WHEN s.original_id IS NULL THEN l.metadata - 'original_id'
+           ELSE l.metadata || jsonb_build_object('original_id', s.original_id) END"""
+_MESSAGE_BODY = {
+    "body": "message_type, event_data, metadata",
+    "body_values": f"l.message_type, coalesce(l.envelope -> 'event_data', 'null'::jsonb), {_METADATA}",
+}
+
+_TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
+    "wh_inbox": {
+        **_MESSAGE_PLACEHOLDERS,
+        **_MESSAGE_BODY,
+        "defaults": f"'is_event', false, 'status', {_MESSAGE_STATUS}, 'handler_name', '', 'received_at', p_now",
+    },
+    "wh_outbox": {
+        **_MESSAGE_PLACEHOLDERS,
+        "destination": "g.destination",
+        "defaults": f"'is_event', false, 'status', {_MESSAGE_STATUS}, 'created_at', p_now",
+        "body": f"{_MESSAGE_BODY['body']}, destination",
+        "body_values": f"{_MESSAGE_BODY['body_values']}, l.destination",
+    },
+    # The letter gets a copy of the stored event, for display and search.
+    "wh_perspective_events": {
+        "message_type": "coalesce(b.event_type, 'perspective_event')",
+        "destination": "NULL::text",
+        "perspective_name": "g.perspective_name",
+        "envelope": "jsonb_build_object('event_id', g.event_id, 'perspective_name', g.perspective_name, "
+        "'event_data', b.event_data, 'metadata', b.metadata)",
+        "metadata": "coalesce(b.metadata, '{}'::jsonb)",
+        "envelope_raw": "b.envelope_raw",
+        "from_event": " LEFT JOIN LATERAL (SELECT * FROM wh_event_store b WHERE b.event_id = g.event_id LIMIT 1) b"
+        " ON true",
+        "defaults": f"'status', {_EVENT_STATUS}, 'created_at', p_now",
+        "body": "perspective_name, event_id",
+        "body_values": "l.perspective_name, coalesce(r.event_id, (l.envelope ->> 'event_id')::uuid)",
+        "restore_raw": "NULL",
+        "blocks_stream": "true",
+    },
+}
+
+_RESET_COLUMNS = {
+    *("stream_id", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at", "position", "delays"),
+    *("releases", "suspect", "cycle", "lease_token", "started_at", "dead_letter_id", "recovery_item_id"),
+    *("only_generation", "failure_reason", "event_id"),
+}
+"""Snapshot columns that recovery sets or resets instead of restoring."""
+
+
+def _list_restored_columns(columns: list[str], prefix: str = "") -> str:
+    return ", ".join(f"{prefix}{name}" for name in columns if name not in _RESET_COLUMNS)
+
+
+SNAPSHOTS: Mapping[str, Mapping[str, str]] = {
+    table: {
+        **names,
+        **_TABLE_PLACEHOLDERS[table],
+        "snapshot": _build_snapshot_sql(SNAPSHOT_COLUMNS[table]),
+        "restored": _list_restored_columns(SNAPSHOT_COLUMNS[table]),
+        "restored_values": _list_restored_columns(SNAPSHOT_COLUMNS[table], "r."),
+    }
+    for table, names in WORK_TABLES.items()
+}
+"""`WORK_TABLES` with the placeholders for dead-lettering and recovery added.
+
+In `move.sql`, `g` is the work row and `b` is its stored event:
+
+- `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the letter's columns.
+- `snapshot`: the value of `source_row`.
+- `from_event`: the join to the event store, if any.
+- `blocks_stream`: whether a letter blocks its stream by default.
+
+In `emit.sql`, `l` is the letter and `r` is the row rebuilt from its snapshot:
+
+- `restored`, `restored_values`: the columns restored from the snapshot, and their values.
+- `body`, `body_values`, `restore_raw`: the payload columns, their values and the exact bytes.
+- `defaults`: values for columns that an imported letter's snapshot lacks.
+"""
+
+
+def render_definitions() -> str:
+    """Return the SQL of this app's files."""
+    return render_files([SQL_DIR / name for name in FILES], SNAPSHOTS, CONSTANTS)

@@ -1,0 +1,107 @@
+-- Apply and enforce the tables of lifecycle/rules.py.
+
+-- Returns a row for each status in which an event can happen.
+CREATE FUNCTION deadletters_get_transitions() RETURNS TABLE (event text, from_status integer, to_status integer)
+LANGUAGE sql IMMUTABLE AS $$
+    VALUES {{transitions}}
+$$;
+
+-- Raises check_violation unless the change of status is a transition. The trigger deadletters_count_updated calls this.
+--
+-- p_event: NULL if the statement has left last_event as it was, as other systems do. Any event then allows the change.
+CREATE FUNCTION deadletters_check_transition(p_from integer, p_event text, p_to integer) RETURNS void
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    PERFORM FROM deadletters_get_transitions() t
+      WHERE t.from_status = p_from AND t.event = coalesce(p_event, t.event)
+        AND (t.to_status = p_to OR t.to_status = {{RecoveryStatus.PENDING}} AND p_to = {{RecoveryStatus.HELD}});
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'illegal transition of a dead letter: from % to %',
+            ({{status_names}})[p_from + 1], concat_ws(' by ', ({{status_names}})[p_to + 1], p_event)
+            USING ERRCODE = 'check_violation', CONSTRAINT = 'deadletters_transitions';
+    END IF;
+END $$;
+
+-- Returns a letter's hold_reason once p_new, which can be NULL, applies too.
+--
+-- A recovering letter keeps its earlier reason only to return to it if the recovery is withdrawn, so an outcome ends
+-- that hold. The hold of a restore stays, because no outcome tells what happened after the backup.
+CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old <> 'restored' THEN p_new
+                WHEN array_position({{hold_reasons}}, p_old) < array_position({{hold_reasons}}, p_new) THEN p_old
+                ELSE coalesce(p_new, p_old) END
+$$;
+
+-- Returns a hold_reason if the letter keeps it after a new failure or Give up. The policy decides again whether a letter
+-- is exhausted, and the warning in_flight takes the place of no_outcome.
+CREATE FUNCTION deadletters_get_lasting_hold(p_hold_reason text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END
+$$;
+
+-- Returns the status and hold_reason of a letter whose message has failed again.
+CREATE FUNCTION deadletters_get_state_after_failure(p_status integer, p_hold_reason text, p_source_reason text)
+RETURNS TABLE (recovery_status integer, hold_reason text) LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN reason IS NULL THEN {{RecoveryStatus.PENDING}} ELSE {{RecoveryStatus.HELD}} END, reason
+      FROM deadletters_merge_holds(
+           p_status, deadletters_get_lasting_hold(p_hold_reason),
+           CASE p_source_reason WHEN 'recovery_logged_error' THEN 'inspect' END) AS reason
+$$;
+
+-- Applies an event to those of the letters whose status allows it, and returns their ids. A letter that is then open
+-- or held follows its disposition and policy.
+--
+-- p_hold_reason: the reason, if the event holds the letter.
+-- Locks: the streams of letters that their disposition or policy gives up. The caller has locked the letters.
+CREATE FUNCTION deadletters_apply_event(p_letters uuid[], p_event text, p_now timestamptz, p_hold_reason text DEFAULT NULL)
+RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_targets jsonb := (
+        SELECT jsonb_object_agg(t.from_status, t.to_status) FROM deadletters_get_transitions() t WHERE t.event = p_event);
+    v_changed uuid[];
+    v_undecided uuid[];
+BEGIN
+    WITH changed AS (
+        UPDATE wh_dead_letters l
+           SET (recovery_status, hold_reason) = (
+                   SELECT CASE WHEN new.status = {{RecoveryStatus.PENDING}} AND new.hold_reason IS NOT NULL
+                               THEN {{RecoveryStatus.HELD}} ELSE new.status END, new.hold_reason
+                     FROM (SELECT (v_targets ->> l.recovery_status::text)::integer AS status,
+                                  CASE WHEN p_event IN ('release', 'retry') THEN NULL
+                                       WHEN p_hold_reason IS NULL THEN l.hold_reason
+                                       ELSE deadletters_merge_holds(l.recovery_status, l.hold_reason, p_hold_reason)
+                                  END AS hold_reason) new),
+               recovered_at = CASE p_event WHEN 'succeed' THEN p_now END,
+               redelivered_at = CASE p_event WHEN 'redeliver' THEN p_now ELSE l.redelivered_at END,
+               last_event = p_event, next_recovery_at = NULL, row_version = l.row_version + 1
+         WHERE l.dead_letter_id = ANY (p_letters) AND v_targets ? l.recovery_status::text
+        RETURNING l.dead_letter_id, l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_undecided
+    )
+    SELECT array_agg(dead_letter_id), array_agg(dead_letter_id) FILTER (WHERE is_undecided)
+      INTO v_changed, v_undecided FROM changed;
+    IF v_undecided IS NOT NULL THEN
+        PERFORM deadletters_apply_policies(v_undecided, p_now);
+    END IF;
+    RETURN coalesce(v_changed, '{}');
+END $$;
+
+-- Keeps the columns that qualify a status true, whether an operator, a policy or plain SQL changes the status.
+-- Purges measure the age of a given-up letter from given_up_at.
+CREATE FUNCTION deadletters_enter_status() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN
+        NEW.given_up_at := clock_timestamp();
+    ELSE
+        NEW.duplicate_of := NULL;
+    END IF;
+    NEW.hold_reason := CASE
+        WHEN NEW.recovery_status IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERING}}) THEN NEW.hold_reason
+        WHEN NEW.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}} THEN NULL
+        -- Only an imported letter gets the warning in_flight.
+        WHEN NEW.origin IS NULL AND NEW.hold_reason = 'no_outcome' THEN NEW.hold_reason
+        ELSE deadletters_get_lasting_hold(NEW.hold_reason) END;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_enter_status BEFORE UPDATE OF recovery_status ON wh_dead_letters FOR EACH ROW
+    WHEN (NEW.recovery_status <> OLD.recovery_status AND (NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}}
+                                                          OR num_nonnulls(NEW.duplicate_of, NEW.hold_reason) > 0))
+    EXECUTE FUNCTION deadletters_enter_status();

@@ -1,0 +1,163 @@
+-- What a recovery is doing, and when it is due. Every deadline of a recovery counts from that time.
+
+-- Returns the ETA in a Celery message of protocol 1 or 2, if it is valid and after p_now. A time without a zone is UTC.
+-- The ETA of a retry is only its backoff, which a recovery resets. See common/typed_json.py for $pairs.
+CREATE FUNCTION deadletters_read_eta(p_letter uuid, p_metadata jsonb, p_envelope jsonb, p_now timestamptz) RETURNS timestamptz
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_fields jsonb := p_metadata -> 'headers';
+    v_text text;
+    v_eta timestamptz;
+BEGIN
+    IF jsonb_typeof(v_fields -> '$pairs') = 'array' THEN
+        SELECT jsonb_object_agg(pair ->> 0, pair -> 1) INTO v_fields
+          FROM jsonb_array_elements(v_fields -> '$pairs') AS pair WHERE pair ->> 0 IN ('task', 'eta', 'retries');
+    END IF;
+    IF (v_fields ?| '{task, eta}') IS NOT TRUE THEN
+        v_fields := p_envelope -> 'event_data';
+    END IF;
+    v_text := coalesce(v_fields ->> 'eta', p_metadata #>> '{properties, deadletters, eta}');
+    IF v_text IS NULL OR v_text !~ '^[2-8]\d{3}-\d\d-\d\d' OR v_fields ->> 'retries' <> '0' THEN
+        RETURN NULL;
+    END IF;
+    BEGIN
+        v_eta := CASE WHEN substr(v_text, 11) ~ '[Z+-]' THEN v_text::timestamptz ELSE v_text::timestamp AT TIME ZONE 'UTC' END;
+    EXCEPTION WHEN data_exception THEN
+        RETURN NULL;
+    END;
+    IF v_eta <= p_now THEN
+        RETURN NULL;
+    END IF;
+    -- The ETA no longer applies once a person has had the task run before it.
+    PERFORM FROM deadletters_recovery_tokens t
+      WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;
+    RETURN CASE WHEN NOT FOUND THEN v_eta END;
+END $$;
+
+-- Returns the time after p_now for which the sender has scheduled a letter's task, or NULL. PostgreSQL inlines it, which
+-- saves a call for most letters.
+CREATE FUNCTION deadletters_get_eta(p_letter uuid, p_metadata jsonb, p_origin jsonb, p_envelope jsonb, p_now timestamptz)
+RETURNS timestamptz LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN p_origin ->> 'message_format' = 'celery' AND p_metadata @? '$ ? (
+                     @.headers.eta != null || !exists(@.headers.eta) && (
+                     !exists(@.headers.task) || exists(@.properties.deadletters.eta)))'
+                THEN deadletters_read_eta(p_letter, p_metadata, p_envelope, p_now) END
+$$;
+
+-- Returns the token of a letter's latest recovery, or no row. See deadletters_get_token for "id + 0".
+CREATE FUNCTION deadletters_get_latest_token(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens
+LANGUAGE sql STABLE AS $$
+    SELECT * FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = p_letter ORDER BY t.id + 0 DESC LIMIT 1
+$$;
+
+-- Returns what the recovery of a recovering letter is doing. Takes no locks.
+--
+-- decision: a Decision (lifecycle/rules.py). due_at: the time of the next attempt. error: that of the last one, not masked.
+CREATE FUNCTION deadletters_get_progress(p_letter uuid, p_now timestamptz)
+RETURNS TABLE (decision text, due_at timestamptz, error text) LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_token deadletters_recovery_tokens;
+    v_message record;
+BEGIN
+    SELECT * INTO v_token FROM deadletters_get_latest_token(p_letter);
+    SELECT * INTO v_message FROM deadletters_queued_message(p_letter) LIMIT 1;
+    IF v_token.retry_error IS NOT NULL THEN
+        RETURN QUERY SELECT 'retrying', v_token.due_at, v_token.retry_error;
+    ELSIF v_token.due_at > p_now THEN
+        RETURN QUERY SELECT 'awaits_eta', v_token.due_at, NULL;
+    ELSIF v_message.error IS NOT NULL AND v_token.sent_at IS NULL THEN
+        RETURN QUERY SELECT 'retrying', v_message.scheduled_for, v_message.error;
+    ELSIF v_message.is_idle IS NOT TRUE OR v_token.sent_at IS NOT NULL THEN
+        RETURN QUERY SELECT 'sent', NULL::timestamptz, NULL;
+    ELSIF v_message.attempts > 0 AND v_message.scheduled_for > p_now THEN
+        RETURN QUERY SELECT 'delayed', v_message.scheduled_for, NULL;
+    ELSE
+        RETURN QUERY SELECT 'queued', NULL::timestamptz, NULL;
+    END IF;
+END $$;
+
+-- Returns the time that a run allows for an outcome.
+CREATE FUNCTION deadletters_get_run_timeout(p_run uuid) RETURNS interval LANGUAGE sql STABLE AS $$
+    SELECT coalesce((r.plan ->> 'deadline_seconds')::integer * interval '1 second', {{outcome_timeout}})
+      FROM deadletters_recovery_runs r WHERE r.run_id = p_run
+$$;
+
+-- Makes those of the letters' recoveries that wait for their ETA due now, and returns their number.
+--
+-- Locks: messages, tokens, then items. The caller has locked the letters.
+CREATE FUNCTION deadletters_ignore_etas(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
+LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_token deadletters_recovery_tokens;
+    v_count integer := 0;
+BEGIN
+    FOR v_token IN
+        SELECT t.* FROM unnest(p_letters) AS letter(id), deadletters_get_latest_token(letter.id) t
+         WHERE t.due_at > p_now AND t.sent_at IS NULL
+    LOOP
+        UPDATE wh_outbox SET scheduled_for = p_now, created_at = p_now
+         WHERE dead_letter_id = v_token.dead_letter_id AND processed_at IS NULL;
+        CONTINUE WHEN NOT FOUND;
+        UPDATE deadletters_recovery_tokens SET due_at = p_now WHERE id = v_token.id;
+        UPDATE deadletters_recovery_items SET delayed_until = NULL, deadline_at = p_now + (deadline_at - v_token.due_at)
+         WHERE item_id = v_token.item_id;
+        v_count := v_count + 1;
+    END LOOP;
+    RETURN v_count;
+END $$;
+
+-- Records that consumers will try recovered messages again. Of a token's reports, the one that is due last counts.
+--
+-- A report proves that the message has arrived, even if its sender has not said so. If the letter's latest recovery has
+-- timed out, it continues, unless it has an outcome or the letter has since failed or been edited.
+--
+-- p_retries: array of {token_id, due_at, error, awaits_receipt}. Without awaits_receipt, only the token changes.
+-- Locks: letters in id order, then tokens, occurrences and items.
+CREATE FUNCTION deadletters_record_retries(p_retries jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS void
+LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_tokens bigint[] := ARRAY(SELECT r.token_id FROM jsonb_to_recordset(p_retries) AS r(token_id bigint));
+    v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
+    v_retry record;
+    v_token deadletters_recovery_tokens;
+BEGIN
+    PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
+    FOR v_retry IN
+        SELECT r.token_id, least(r.due_at, date_trunc('day', p_now) + {{max_retry_delay}}) AS due_at, r.error, r.awaits_receipt
+          FROM jsonb_to_recordset(p_retries) AS r(token_id bigint, due_at timestamptz, error text, awaits_receipt boolean)
+    LOOP
+        UPDATE deadletters_recovery_tokens t
+           SET due_at = v_retry.due_at, retry_error = v_retry.error, sent_at = coalesce(t.sent_at, p_now)
+         WHERE t.id = v_retry.token_id AND (t.retry_error IS NULL OR (v_retry.due_at, v_retry.error) > (t.due_at, t.retry_error))
+        RETURNING * INTO v_token;
+        CONTINUE WHEN NOT (FOUND AND v_retry.awaits_receipt AND deadletters_awaits_outcome(v_token));
+
+        UPDATE wh_dead_letters l SET cycle = v_token.cycle, redelivered_at = coalesce(l.redelivered_at, v_token.sent_at)
+         WHERE l.dead_letter_id = v_token.dead_letter_id
+           AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} OR l.hold_reason = 'no_outcome') IS TRUE
+           AND (l.occurrence_count, l.edited_version) IS NOT DISTINCT FROM (v_token.occurrence_number, v_token.edited_version)
+           AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
+        IF NOT FOUND THEN
+            -- A later recovery was started because this one seemed to be lost.
+            PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
+                SELECT l.dead_letter_id FROM wh_dead_letters l
+                 WHERE l.dead_letter_id = v_token.dead_letter_id
+                   AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)), 'cancel', p_now), p_now);
+            PERFORM deadletters_apply_policies(ARRAY[v_token.dead_letter_id], p_now);  -- It may have gained a warning.
+            CONTINUE;
+        END IF;
+        PERFORM deadletters_apply_event(ARRAY[v_token.dead_letter_id], 'retry', p_now);
+        UPDATE deadletters_recovery_tokens SET refusal_code = NULL, refusal_text = NULL
+         WHERE id = v_token.id AND refusal_code IS NOT NULL;
+        UPDATE deadletters_occurrences o SET outcome = NULL, recovery_ended_at = NULL
+         WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number AND o.outcome IS NOT NULL;
+
+        UPDATE deadletters_recovery_items i
+           SET deadline_at = greatest(v_token.due_at, i.sent_at) + deadletters_get_run_timeout(i.run_id)
+         WHERE i.item_id = v_token.item_id AND i.deadline_at IS NOT NULL;
+        -- A run does not wait again for an item whose wait an operator has ended.
+        UPDATE deadletters_recovery_items i
+           SET state = 'sent', reason = '', ended_at = NULL, is_retrying = true, delayed_until = greatest(v_token.due_at, i.sent_at)
+         WHERE i.item_id = v_token.item_id AND num_nulls(i.sent_at, i.deadline_at) = 0 AND i.reason NOT IN ('wait_ended', 'other_letter');
+    END LOOP;
+END $$;

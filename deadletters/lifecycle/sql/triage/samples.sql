@@ -1,0 +1,71 @@
+-- Replace what a group has copied from its sample letter, once that letter is gone.
+
+-- The sample of a group that has no letters left.
+CREATE FUNCTION deadletters_purged_sample() RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT 'The sample letter was purged'
+$$;
+
+-- Returns the title of a group that has no letters left: its exception type, or else neutral text. A message such as
+-- "Ann: no such user" is titled with its first word too, so a type needs the usual suffix or a stack trace.
+CREATE FUNCTION deadletters_purged_title(p_title text, p_location text)
+RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT CASE WHEN t.name ~ '(Error|Exception)$' OR (t.name IS NOT NULL AND p_location <> '') THEN t.name
+                ELSE deadletters_purged_sample() END
+      FROM substring(p_title FROM '^([A-Z][\w$]+)(?: \[.*\])?$') AS t(name)
+$$;
+
+-- Gives each of p_groups whose sample letter is gone its newest letter as the sample, or neutral text if it has none.
+-- The groups that were merged into it get neutral text.
+--
+-- Locks: the groups and their aliases, skipping locked ones, because other writers lock groups before letters. The
+-- roll-up of the purge, or else the cleanup task, catches up with those.
+CREATE FUNCTION deadletters_replace_samples(p_groups uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    WITH outdated AS (
+        SELECT g.group_id FROM deadletters_failure_groups g
+         WHERE g.group_id = ANY (p_groups)
+           AND (g.sample_letter_id IS NOT NULL OR g.sample_line = deadletters_purged_sample())
+           AND NOT EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = g.sample_letter_id OFFSET 0)
+           FOR NO KEY UPDATE SKIP LOCKED
+    )
+    UPDATE deadletters_failure_groups g
+       SET sample_letter_id = s.dead_letter_id, message_type = coalesce(s.message_type, g.message_type),
+           sample_line = CASE WHEN s.dead_letter_id IS NULL THEN deadletters_purged_sample() END,
+           title = CASE WHEN s.dead_letter_id IS NULL THEN deadletters_purged_title(g.title, g.location)
+                        ELSE '' END,  -- The roll-up derives it from the new sample.
+           pattern = '', sample_message = ''
+      FROM outdated o
+      LEFT JOIN LATERAL (
+           SELECT l.* FROM deadletters_group_fingerprints f
+            CROSS JOIN LATERAL (
+                  SELECT l.dead_letter_id, l.message_type, l.dead_lettered_at FROM wh_dead_letters l
+                   WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
+                   ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) l
+            WHERE f.group_id = o.group_id
+            -- A merged group keeps its own error for as long as it has letters.
+            ORDER BY EXISTS (SELECT FROM deadletters_group_aliases a
+                              WHERE a.group_id = o.group_id AND a.snapshot -> 'fingerprints'
+                                    @> jsonb_build_array(jsonb_build_array(f.fingerprint, f.version))),
+                     l.dead_lettered_at DESC
+            LIMIT 1) s ON true
+     WHERE g.group_id = o.group_id AND g.sample_letter_id IS DISTINCT FROM s.dead_letter_id;
+
+    -- A snapshot holds the group as the text that Django's JSON serializer wrote. See triage/groups/merging.py.
+    WITH outdated AS (
+        SELECT a.alias, f.fields
+          FROM deadletters_group_aliases a
+         CROSS JOIN LATERAL (SELECT (a.snapshot ->> 'group')::jsonb #> '{0,fields}' AS fields) f
+         WHERE a.group_id = ANY (p_groups) AND f.fields ->> 'sample_letter_id' IS NOT NULL
+           AND NOT EXISTS (SELECT FROM wh_dead_letters l
+                            WHERE l.dead_letter_id = (f.fields ->> 'sample_letter_id')::uuid OFFSET 0)
+           FOR NO KEY UPDATE OF a SKIP LOCKED
+    )
+    UPDATE deadletters_group_aliases a
+       SET snapshot = a.snapshot || jsonb_build_object('group', jsonb_set(
+               (a.snapshot ->> 'group')::jsonb, '{0,fields}', o.fields || jsonb_build_object(
+                   'sample_letter_id', NULL, 'sample_line', deadletters_purged_sample(), 'pattern', '',
+                   'sample_message', '', 'search_text', NULL,
+                   'title', deadletters_purged_title(o.fields ->> 'title', o.fields ->> 'location')))::text)
+      FROM outdated o
+     WHERE a.alias = o.alias;
+END $$;

@@ -1,0 +1,176 @@
+"""Wrappers for the SQL that changes a letter's status, checks its call and unblocks its stream.
+
+Their locks last until the caller's transaction ends. They do not check permissions or write audit entries.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from uuid import UUID
+
+from django.db.models import Q
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from deadletters.base.wakeups import wake_dispatcher
+from deadletters.lifecycle.rules import RECOVERING, Decision, Event
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RunState
+from deadletters.models.letters import DeadLetterQuerySet
+from queues.db import execute, fetch_all, fetch_value, uuid_array
+
+MAX_CANCELLED = 10_000
+"""The most recoveries that one call of `cancel_recoveries` examines."""
+CANCEL_BATCH_ROWS = 250
+"""Letters per statement."""
+
+_HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
+    Decision.INSPECT: Decision.INSPECT,
+    Decision.NO_OUTCOME: Decision.INSPECT,
+    Decision.REFUSED: Decision.REFUSED,
+    Decision.NEEDS_BUILD: Decision.REFUSED,
+}
+"""The holds that must outlast the release of `restored`, each with a replacement that only a person can end."""
+
+
+class RecoverResult(StrEnum):
+    """The result of a recovery request. Only SENT changes the letter."""
+
+    SENT = "sent"
+    RECOVERING = "recovering"
+    RECOVERED = "recovered"
+    REDELIVERED = "redelivered"
+    GIVEN_UP = "given_up"
+    CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
+    UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
+    NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
+    HAS_WARNINGS = "has_warnings"  # The user has not acknowledged them.
+    SAME_CALL_RUNNING = "same_call_running"  # A run is sending an identical call.
+    BROKEN = "broken"  # The stored row cannot be inserted into its queue.
+    LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
+
+
+@dataclass(frozen=True)
+class Cancellation:
+    """The letters whose recoveries were withdrawn, and those whose messages may already have been sent.
+
+    It is false if no letter was recovering. `has_more` means that more than `MAX_CANCELLED` were.
+    """
+
+    withdrawn: frozenset[UUID] = frozenset()
+    too_late: frozenset[UUID] = frozenset()
+    has_more: bool = False
+
+    def __bool__(self) -> bool:
+        return bool(self.withdrawn or self.too_late)
+
+    def __or__(self, other: "Cancellation") -> "Cancellation":
+        withdrawn = self.withdrawn | other.withdrawn
+        return Cancellation(withdrawn, (self.too_late | other.too_late) - withdrawn, self.has_more or other.has_more)
+
+    def for_letter(self, dead_letter_id: UUID) -> "Cancellation":
+        return Cancellation(self.withdrawn & {dead_letter_id}, self.too_late & {dead_letter_id})
+
+    def as_json(self) -> dict[str, int]:
+        """Return the counts for an audit entry or a command's output, or nothing if no letter was recovering."""
+        counts = {"withdrawn": len(self.withdrawn), "too_late": len(self.too_late)} if self else {}
+        return {**counts, "has_more": True} if self.has_more else counts
+
+    def describe(self) -> str:
+        """Return translated sentences with the counts, or "" if no letter was recovering."""
+        sentences = []
+        if count := len(self.withdrawn):
+            text = ngettext("Withdrew %(count)s recovery.", "Withdrew %(count)s recoveries.", count)
+            sentences.append(text % {"count": f"{count:,}"})
+        if count := len(self.too_late):
+            text = ngettext(
+                "Too late for %(count)s recovery, which may still run.",
+                "Too late for %(count)s recoveries, which may still run.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        if self.has_more:
+            sentences.append(_("More recoveries remain, and have not been withdrawn yet."))
+        return " ".join(sentences)
+
+
+def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: Decision | None = None) -> list[UUID]:
+    """Apply an event to those of the locked letters whose status allows it, and return their ids."""
+    arguments = [uuid_array(list(dead_letter_ids)), str(event), hold_reason and str(hold_reason)]
+    return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
+
+
+def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False) -> Cancellation:
+    """Lock the recovering letters, and withdraw each recovery that is still in its queue. See `withdraw.sql`.
+
+    With `skip_locked`, a letter that another transaction has locked is left as it is, and counts as too late.
+    """
+    recovering = letters.filter(recovery_status=RECOVERING)
+    is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)  # These go last, so that a repeat gets further.
+    ordered = recovering.alias(is_cancelled=is_cancelled).order_by("is_cancelled")
+    found = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
+    letter_ids = found[:MAX_CANCELLED]
+    chosen = recovering.filter(pk__in=letter_ids).order_by("pk")
+    locked = list(chosen.select_for_update(skip_locked=skip_locked).values_list("pk", flat=True))
+    withdrawn: frozenset[UUID] = frozenset()
+    for start in range(0, len(locked), CANCEL_BATCH_ROWS):
+        withdrawn |= withdraw_cancelled(apply_event(locked[start : start + CANCEL_BATCH_ROWS], Event.CANCEL))
+    return Cancellation(withdrawn, frozenset(letter_ids) - withdrawn, has_more=len(found) > MAX_CANCELLED)
+
+
+def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
+    """Hold the unresolved ones of locked letters, whose work may have been done since a backup that was restored."""
+    letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
+    cancellation = cancel_recoveries(letters)
+    apply_event(cancellation.too_late, Event.CANCEL, Decision.RESTORED)
+    sql = """
+        SELECT r.hold_reason, array_agg(id) AS ids
+          FROM unnest(%s::uuid[]) AS id, deadletters_get_restriction(id, now()) r GROUP BY 1
+    """
+    for row in fetch_all(sql, [uuid_array(dead_letter_ids)]):
+        apply_event(row.ids, Event.HOLD, _HOLDS_AFTER_RESTORE.get(row.hold_reason, Decision.RESTORED))
+    return cancellation
+
+
+def withdraw_cancelled(dead_letter_ids: Sequence[UUID]) -> frozenset[UUID]:
+    """Withdraw the cancelled recoveries of locked letters whose messages are in their queues. Return the ids."""
+    withdrawn = fetch_value("SELECT deadletters_withdraw_cancelled(%s::uuid[])", [uuid_array(dead_letter_ids)])
+    if withdrawn:
+        wake_dispatcher()
+    return frozenset(withdrawn)
+
+
+def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
+    """Put the letter's message back in its queue. Return None if there is no such letter. See `recover.sql`."""
+    code = fetch_value("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
+    return None if code is None else RecoverResult(code)
+
+
+def ignore_etas(dead_letter_ids: Sequence[UUID]) -> int:
+    """Make those recoveries of locked letters that wait for their task's ETA due now, and return their number."""
+    return int(fetch_value("SELECT deadletters_ignore_etas(%s::uuid[])", [uuid_array(dead_letter_ids)]))
+
+
+def lock_calls() -> bool:
+    """Keep others from finding the same calls free, until the transaction ends. Return False if one is looking."""
+    return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))
+
+
+def is_call_in_run(dead_letter_id: UUID) -> bool:
+    """Return True if a run has sent a call that is identical to a letter's, or may be sending it at this moment."""
+    sql = "SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l WHERE l.dead_letter_id = %s"
+    if not (call_id := fetch_value(sql, [dead_letter_id])):
+        return False
+    items = RecoveryItem.objects.filter(call_id=call_id).exclude(dead_letter_id=dead_letter_id)
+    may_be_next = not lock_calls() and items.filter(state=ItemState.WAITING, run__state=RunState.RUNNING).exists()
+    return may_be_next or items.filter(state=ItemState.SENT).exists()
+
+
+def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:
+    """Remove the blocks of locked letters on their streams. See `triage.sql`."""
+    # Each call locks a stream. A consistent order prevents deadlocks.
+    execute(
+        "SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l"
+        " WHERE dead_letter_id = ANY (%s) AND stream_id IS NOT NULL"
+        " ORDER BY concat_ws(':', source_table, perspective_name), stream_id",
+        [list(dead_letter_ids)],
+    )

@@ -1,0 +1,1 @@
+"""Export letters, the audit log and other records, with their secrets masked. Start with `letters`."""

@@ -1,0 +1,122 @@
+"""Read letters and payloads in chunks, so that an export needs little memory and no long transaction."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from django.db.models import Func, IntegerField, Prefetch, Q, QuerySet
+from django.db.models.functions import Coalesce
+
+from deadletters.base.exceptions import StaleChange
+from deadletters.contents.payloads.letters import mask_letter, with_contents
+from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models.letters import OWN_STREAM_ID
+from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow
+from queues.db import fetch_all
+from queues.masking.documents import MaskedJSON
+
+PAGE_SIZE = 2_000
+"""Letters matched per query. This exceeds `CHUNK_SIZE` because each such query may need a scan."""
+CHUNK_SIZE = 200
+"""Letters whose payloads are in memory at once."""
+MAX_SUBJECTS = 10
+MAX_LISTED_PAYLOAD = 64 * 1024
+DOWNLOAD_CHUNK_BYTES = 4 * 1024 * 1024
+
+_EXPORT_FIELDS = (
+    *LIST_FIELDS,
+    "source_id",
+    "stream_id",
+    "delays_when_dlq",
+    "recoveries_total",
+    "first_dead_lettered_at",
+    "recovered_at",
+    "duplicate_of",
+    "generation",
+    "error_fingerprint",
+    "envelope_bytes",
+)
+
+_PAYLOAD = """
+WITH payload AS (
+    SELECT row_version, envelope_raw IS NOT NULL AS is_exact,
+           coalesce(envelope_raw, convert_to(coalesce(envelope -> 'event_data', envelope)::text, 'UTF8')) AS data
+      FROM wh_dead_letters WHERE dead_letter_id = %s
+)
+"""
+_SELECT_SIZE = "SELECT row_version, is_exact, octet_length(data) FROM payload"
+_SELECT_CHUNK = "SELECT substr(data, %s, %s) AS chunk FROM payload WHERE row_version = %s"
+
+
+def iter_chunks(rows: Sequence[LetterRow], *, with_payload: bool) -> Iterator[list[DeadLetter]]:
+    """Yield the letters of list rows in chunks.
+
+    Each letter has the extra attributes `first_subjects`, `subject_count` and `has_exact_bytes`. If `with_payload` is
+    True it can be passed to `mask_listed_payload`.
+    """
+    for start in range(0, len(rows), CHUNK_SIZE):
+        yield load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
+
+
+def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:
+    """Load the letters of list rows, with the attributes that `iter_chunks` describes."""
+    subjects = DeadLetterSubject.objects.order_by("position")[:MAX_SUBJECTS]
+    queryset: QuerySet[Any] = (
+        DeadLetter.objects.only(*_EXPORT_FIELDS)
+        .annotate(has_exact_bytes=Q(envelope_raw__isnull=False))
+        .annotate(own_stream_id=OWN_STREAM_ID)  # type: ignore[no-redef]  # Fills the cached property.
+        .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
+    )
+    # SQL writers may not record a size. The stored size is compressed, so `with_contents` truncates as well.
+    size = Coalesce("envelope_bytes", Func("envelope", function="pg_column_size", output_field=IntegerField()))
+    by_id = queryset.in_bulk([row.letter.pk for row in rows])
+    small = (
+        DeadLetter.objects.alias(size=size).filter(size__lte=MAX_LISTED_PAYLOAD).only("source_table", "message_type")
+    )
+    contents: Any = with_contents(small, MAX_LISTED_PAYLOAD).in_bulk(by_id) if with_payload else {}
+    letters = []
+    for row in rows:
+        if letter := by_id.get(row.letter.pk):  # It may have been purged in the meantime.
+            letter.error_line = row.letter.error_line
+            letter.subject_count = row.more_subjects + bool(row.subject)
+            letter.contents = contents.get(letter.pk)
+            letters.append(letter)
+    return letters
+
+
+def mask_listed_payload(letter: Any) -> MaskedJSON | None:
+    """Return the payload of a letter from `iter_chunks`, or None if it is longer than `MAX_LISTED_PAYLOAD`."""
+    contents = letter.contents
+    if contents is None or max(len(contents.payload_start), len(contents.worker_view or "")) > MAX_LISTED_PAYLOAD:
+        return None
+    payload = mask_letter(contents).payload
+    return payload if len(payload.text) <= MAX_LISTED_PAYLOAD else None  # Decoding can make it much longer.
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoredPayload:
+    """A payload of `size` bytes: the bytes as sent if `is_exact`, otherwise PostgreSQL's rendering of the JSON."""
+
+    dead_letter_id: UUID
+    row_version: int
+    is_exact: bool
+    size: int
+
+    def iter_bytes(self) -> Iterator[bytes]:
+        """Yield the payload in chunks. Raises `StaleChange` if the letter changes during the download."""
+        for offset in range(0, self.size, DOWNLOAD_CHUNK_BYTES):
+            params = [self.dead_letter_id, offset + 1, DOWNLOAD_CHUNK_BYTES, self.row_version]
+            rows = fetch_all(_PAYLOAD + _SELECT_CHUNK, params)
+            if not rows:
+                raise StaleChange
+            yield bytes(rows[0].chunk)
+
+
+def get_stored_payload(dead_letter_id: UUID) -> StoredPayload:
+    """Describe a letter's payload without loading it. Raises `DeadLetter.DoesNotExist`."""
+    rows = fetch_all(_PAYLOAD + _SELECT_SIZE, [dead_letter_id])
+    if not rows:
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
+    row_version, is_exact, size = rows[0]
+    return StoredPayload(dead_letter_id=dead_letter_id, row_version=row_version, is_exact=is_exact, size=size)

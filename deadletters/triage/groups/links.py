@@ -1,0 +1,91 @@
+"""A group's links to the team's repository and tracker."""
+
+import re
+from datetime import timedelta
+from typing import Any
+
+from django.db.models import Min
+
+from deadletters.base.display import links
+from deadletters.base.labels import display_name, source_label
+from deadletters.common.text import escape_controls, excerpt_ends
+from deadletters.conf import conf
+from deadletters.contents.errors.error_lines import get_error_line
+from deadletters.contents.errors.tracebacks import PartKind, split_traceback
+from deadletters.models import DeadLetter, FailureGroup, Generation, GroupHour
+from deadletters.triage.groups.queries import sources
+from deadletters.triage.groups.queries.group_rows import GroupRow
+from queues.conf import UNVERSIONED
+from queues.masking.text import mask_and_truncate
+
+MAX_SOURCES = 5
+MAX_TITLE_LENGTH = 120
+MAX_ERROR_LENGTH = 64_000
+EXCERPT_LENGTHS = (3_000, 2_400, 1_800, 1_200, 600, 300, 60)
+"""The first of these with which the URL is short enough is used. A character takes up to 12 when it is encoded."""
+
+
+def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
+    """Return the "source", first "build", "previous" build and "url" for each source that has a link."""
+    group, source_tables = row.group, [row.source] if row.source else row.all_sources.by_source
+    latest_types = {each.source: each.name for each in reversed(row.source_types)}
+    candidates = [
+        (source, links.get_templates(source, latest_types.get(source, group.message_type))) for source in source_tables
+    ]
+    comparisons = []
+    for source, templates in [candidate for candidate in candidates if "compare" in candidate[1]][:MAX_SOURCES]:
+        if not (first := _find_first_build(group, source)):
+            continue
+        earlier = Generation.objects.filter(
+            source=first.source, service=first.service, first_seen_at__lt=first.first_seen_at
+        )
+        previous = earlier.exclude(build=UNVERSIONED).order_by("-first_seen_at").first()
+        if previous and (url := links.get_compare_url(templates, previous.build, first.build)):
+            comparisons.append({"source": source, "build": first.build, "previous": previous.build, "url": url})
+    return comparisons
+
+
+def _find_first_build(group: FailureGroup, source: str) -> Generation | None:
+    """Return the build on which a source first failed in a group, or None if that is unknown."""
+    fingerprints = group.fingerprints.values("fingerprint")
+    hours = GroupHour.objects.filter(fingerprint__in=fingerprints, source_table=source, occurrence_count__gt=0)
+    hour = hours.aggregate(first=Min("hour"))["first"]
+    seen = sources.get_seen(source, [group.pk]).get(group.pk)
+    if not hour or not seen or seen.first < hour - timedelta(hours=1):  # The first counts have expired.
+        return None
+    names = set(hours.filter(hour=hour).values_list("generation", flat=True))
+    builds = list(sources.get_builds(source).filter(build__in=names).order_by("first_seen_at"))
+    if names != {build.build for build in builds}:
+        return None
+    # Several services can use one name. The project's workers report every deploy, and a connector may not.
+    namesakes = [build for build in builds if build.build == builds[0].build]
+    return min(namesakes, key=lambda build: (build.source != "", group.message_type not in build.types))
+
+
+def get_issue_url(group: FailureGroup, letter: DeadLetter, group_url: str) -> str:
+    """Return the URL of a new issue with the masked error of one of a `described` group's letters, or ""."""
+    templates = links.get_templates(letter.source_table, letter.message_type)
+    if "issue" not in templates:
+        return ""
+    title = " ".join(f"{display_name(group.title)} in {display_name(letter.message_type)}".split())
+    title = title[:MAX_TITLE_LENGTH].replace("@", "\N{FULLWIDTH COMMERCIAL AT}")
+    error = escape_controls(mask_and_truncate(letter.error_text or "", MAX_ERROR_LENGTH))
+    facts = {
+        "Error": get_error_line(error),
+        "Type": letter.message_type,
+        "Source": source_label(letter.source_table),
+        "Build": letter.generation,
+    }
+    lines = [f"{label}: {display_name(value)}" for label, value in facts.items() if value]
+    for exception in split_traceback(error, conf().in_app_paths):
+        if not exception.is_repeated:
+            lines.append("\nCaused by:" if exception.relation else "")
+        lines += [
+            part.text for part in exception.parts if part.kind in (PartKind.MESSAGE, PartKind.IN_APP, PartKind.TEXT)
+        ]
+    for length in EXCERPT_LENGTHS:
+        # The text must not end its code block, or start a line with one of GitLab's quick actions, such as /close.
+        text = re.sub(r"(?m)^/", " /", excerpt_ends("\n".join(lines), length).replace("`", "'"))
+        if url := links.get_issue_url(templates, title, f"{group_url}\n\n```\n{text}\n```"):
+            return url
+    return ""

@@ -1,0 +1,227 @@
+"""Merge failure groups, and undo a merge.
+
+A merged group is replaced by a `GroupAlias` with the same ID, so its URL and legal holds keep working. The alias
+stores a snapshot from which the group can be restored. Letters keep their fingerprints.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from copy import copy
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.core import serializers
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.db.models import OuterRef, Q, Subquery
+from django.utils import timezone
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange
+from deadletters.base.rights import get_allowed_sources
+from deadletters.lifecycle.policies import apply
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
+from deadletters.triage.groups import regrouping, rollup
+from deadletters.triage.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.triage.groups.queries.mutes import has_mute
+from deadletters.triage.groups.services import authorize_groups
+from deadletters.triage.letters.services.changes import ChangeSet
+from queues.store.controls import database_now
+
+AUDITED_FIELDS = (
+    "state", "operator_disposition", "owner", "ticket", "runbook",
+    "muted_until", "muted_until_generation",
+)  # fmt: skip
+
+
+@transaction.atomic
+def merge_groups(
+    *,
+    target_id: UUID,
+    merged_ids: Collection[UUID],
+    user: Any,
+    reason: str = "",
+    row_versions: Mapping[UUID, int] | None = None,
+) -> FailureGroup:
+    """Move the fingerprints and notes of the merged groups to the target, and return the target.
+
+    The target keeps its title, and takes over an owner, ticket or runbook that it lacks. It is held or muted
+    if any of the groups was. A fixed or resolved target is reopened if a merged group was neither.
+
+    Args:
+        target_id: The group that remains.
+        merged_ids: The groups to merge into it.
+        user: Needs the triage permission. If the target stays fixed in a build, the letters that it receives can be
+            retried, so that also needs the recover permission.
+        reason: A comment for the audit log.
+        row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
+
+    Raises:
+        PermissionDenied: The user lacks a permission.
+        FailureGroup.DoesNotExist: A group is unknown or has been merged already.
+        StaleChange: A group has changed since the user saw it.
+        ValidationError: With the code "too_few_groups" or "too_many_fingerprints".
+    """
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
+    group_ids = {target_id, *merged_ids}
+    if len(group_ids) < 2:
+        raise ValidationError(_("Select at least two groups to merge."), code="too_few_groups")
+    regrouping.lock_grouping()
+    groups = FailureGroup.objects.select_for_update().order_by("pk").in_bulk(group_ids)
+    if missing := group_ids - groups.keys():
+        raise FailureGroup.DoesNotExist(str(missing.pop()))
+    authorize_groups(user, permissions.TRIAGE, group_ids)
+    _authorize_decisions(user, groups.values())
+    if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
+        raise StaleChange
+    # The fingerprints of release 0.1.0 stay with their groups, but have no letters.
+    if GroupFingerprint.objects.filter(group__in=group_ids).exclude(version=3).count() > MAX_FINGERPRINTS:
+        message = _("A group can have at most %(limit)s fingerprints.") % {"limit": MAX_FINGERPRINTS}
+        raise ValidationError(message, code="too_many_fingerprints")
+
+    target = groups.pop(target_id)
+    original = copy(target)
+    if target.held_at:
+        target.held_at = database_now()  # Earlier releases of the merged letters must not override the hold.
+    for merged in groups.values():
+        snapshot = {
+            "group": serializers.serialize("json", [merged]),
+            "fingerprints": list(merged.fingerprints.values_list("fingerprint", "version")),
+            "notes": list(merged.notes.values_list("pk", flat=True)),
+            "aliases": [str(alias_id) for alias_id in merged.aliases.values_list("pk", flat=True)],
+        }
+        GroupAlias.objects.create(alias=merged.pk, group=target, merged_by=actor.name, snapshot=snapshot)
+        merged.fingerprints.update(group=target)
+        merged.notes.update(group=target)
+        merged.aliases.update(group=target)
+        target.first_seen_at = min(target.first_seen_at, merged.first_seen_at)
+        target.last_seen_at = max(target.last_seen_at, merged.last_seen_at)
+        if target.is_closed and not merged.is_closed:
+            target.state, target.state_at = GroupState.ONGOING, timezone.now()
+        regrouping.inherit_triage(merged, target)
+        merged.delete()
+    if target.state == GroupState.FIXED:
+        _authorize_build_retry(user, target)
+    regrouping.save_regrouped(target)
+    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
+    apply.enqueue_group_update(target_id)
+
+    before, after = ChangeSet.compare(original, {name: getattr(target, name) for name in AUDITED_FIELDS}).as_json()
+    log.record(
+        actor=actor,
+        action="merge_groups",
+        group_id=target_id,
+        before=before,
+        after={"groups": [str(group_id) for group_id in groups], **after},
+        reason=reason,
+    )
+    return target
+
+
+@transaction.atomic
+def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: int | None = None) -> FailureGroup:
+    """Restore a merged group with its ID, fingerprints, notes and triage, and return it.
+
+    Holds and mutes are not reverted: the restored group is held or muted if the combined group is, and gets copies of
+    its legal holds. Notes written after the merge stay with the combined group.
+
+    Args:
+        group_id: The ID that the group had before it was merged.
+        user: Needs the triage permission. A group that is restored as fixed in a build can be retried, so that also
+            needs the recover permission.
+        reason: A comment for the audit log.
+        row_version: The version of the combined group that the user saw, or None to skip the check.
+
+    Raises:
+        PermissionDenied: The user lacks a permission.
+        GroupAlias.DoesNotExist: No group with this ID is currently merged.
+        StaleChange: The combined group has changed since the user saw it.
+        ValidationError: With the code "not_separable", if either group would have no fingerprint.
+    """
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
+    regrouping.lock_grouping()
+    alias = GroupAlias.objects.get(pk=group_id)
+    combined = FailureGroup.objects.select_for_update().get(pk=alias.group_id)
+    authorize_groups(user, permissions.TRIAGE, [combined.pk])
+    _authorize_decisions(user, [combined])
+    if row_version not in (None, combined.row_version):
+        raise StaleChange
+    snapshot = alias.snapshot or {"fingerprints": []}
+    all_keys = list(combined.fingerprints.values_list("fingerprint", "version"))
+    keys = [key for key in all_keys if list(key) in snapshot["fingerprints"]]
+    if not 0 < len(keys) < len(all_keys):
+        message = _("These groups have the same fingerprint and cannot be separated.")
+        raise ValidationError(message, code="not_separable")
+
+    alias.delete()
+    next(serializers.deserialize("json", snapshot["group"], ignorenonexistent=True)).save()
+    group = FailureGroup.objects.get(pk=group_id)
+    combined.fingerprints.filter(pk__in=keys).update(group=group)
+    combined.notes.filter(pk__in=snapshot["notes"]).update(group=group)
+    combined.aliases.filter(pk__in=snapshot["aliases"]).update(group=group)
+    regrouping.copy_legal_holds(combined, group)
+    regrouping.copy_alerts(combined, group)
+
+    for changed_group in (group, combined):
+        changed_group.last_seen_at = _find_last_seen(changed_group)
+    group.operator_disposition, group.held_at = combined.operator_disposition, combined.held_at
+    if bool(group.held_at) != (group.state == GroupState.HELD):
+        group.state, group.state_at = GroupState.HELD if group.held_at else GroupState.ONGOING, timezone.now()
+    elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
+        group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
+    if group.state == GroupState.FIXED:
+        _authorize_build_retry(user, group)
+    group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
+    group.muted_at, group.held_with = combined.muted_at, []
+    group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may be from before an upgrade.
+    group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
+    regrouping.save_regrouped(group)
+    regrouping.save_regrouped(combined)
+    rollup.replace_samples([group.pk])
+    group.refresh_from_db()
+    rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
+
+    in_group = Q()
+    for fingerprint, version in keys:
+        in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
+    held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk)
+    regrouping.transfer_letter_holds(held_letters, group)
+    apply.enqueue_group_update(group_id)
+    log.record(actor=actor, action="unmerge_group", group_id=combined.pk, after={"group": str(group_id)}, reason=reason)
+    return group
+
+
+def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
+    """Return the groups that `unmerge_group` can restore from `group`, as they were when merged. Do not save them."""
+    aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
+    snapshots: Any = aliases.values_list("snapshot", flat=True)
+    restored: Any = (
+        serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots
+    )
+    return [next(objects).object for objects in restored]
+
+
+def _authorize_decisions(user: Any, groups: Iterable[FailureGroup]) -> None:
+    """Check that the user has all sources of the groups' holds and mutes, which regrouping spreads to other errors."""
+    for group in groups:
+        if group.is_held:
+            log.authorize(user, permissions.TRIAGE, sources=group.held_sources)
+        if has_mute(group, timezone.now()):
+            log.authorize(user, permissions.TRIAGE, sources=group.muted_sources)
+
+
+def _authorize_build_retry(user: Any, group: FailureGroup) -> None:
+    """Check that the user may recover a fixed group's letters, and limit the fix to their sources. Does not save."""
+    authorize_groups(user, permissions.RECOVER, [group.pk])
+    group.fixed_sources = get_allowed_sources(user, permissions.RECOVER).narrow(group.fixed_sources)
+
+
+def _find_last_seen(group: FailureGroup) -> datetime:
+    """Return when the group's newest letter failed, with one index lookup per fingerprint."""
+    newest = DeadLetter.objects.filter(
+        error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version")
+    ).order_by("-dead_lettered_at")
+    timestamps = group.fingerprints.values_list(Subquery(newest.values("dead_lettered_at")[:1]), flat=True)
+    return max(filter(None, timestamps), default=group.last_seen_at)

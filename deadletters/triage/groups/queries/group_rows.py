@@ -1,0 +1,169 @@
+"""Build the rows of the group list with a fixed number of queries."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from uuid import UUID
+
+from django.db.models import Q
+
+from deadletters.base.display import visits
+from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
+from deadletters.triage.groups.queries import counts, group_types, sources
+from deadletters.triage.groups.queries.mutes import IsFullyMuted, may_have_mute
+from queues.db import fetch_all
+from queues.masking.text import mask_text
+
+TREND_HOURS = 24
+NOTE_LENGTH = 120
+FAILED_AGAIN_CAP = 1_000
+
+_COUNT_FAILED_AGAIN = f"""
+SELECT f.group_id, count(*)
+  FROM deadletters_group_fingerprints f
+ CROSS JOIN LATERAL (
+       SELECT FROM wh_dead_letters
+        WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
+          AND occurrence_count > 1 AND recovery_status = {RecoveryStatus.PENDING}
+          AND (%(source)s::text IS NULL OR source_table = %(source)s)
+        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(cap)s) l
+ WHERE f.group_id = ANY (%(group_ids)s)
+ GROUP BY 1
+"""  # noqa: S608 - built from constants
+
+
+@dataclass(frozen=True, kw_only=True)
+class GroupRow:
+    """A row of the group list. If it was built for one source, its figures cover only that source.
+
+    Attributes:
+        note: The masked beginning of the newest note.
+        types: The message types of the letters, most recently seen first, or else the sample's. Not masked.
+        source_types: The same types with their sources.
+        by_status: Letter counts by recovery status.
+        source: The only source that is counted, or None for all.
+        all_sources: The letter counts of the whole group.
+        first_seen_at: None, like `last_seen_at`, if the group has never had a letter from the source.
+        hours: Failures in each of the last `TREND_HOURS` hours, oldest first.
+        is_unread: The group appeared or regressed after the user's previous visit.
+        failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
+        active_run_id: The group's newest started or scheduled recovery run.
+    """
+
+    group: FailureGroup
+    note: str
+    types: Sequence[str]
+    source_types: Sequence[group_types.GroupType]
+    by_status: Mapping[int, int]
+    source: str | None
+    all_sources: counts.LetterCounts
+    first_seen_at: datetime | None
+    last_seen_at: datetime | None
+    hours: Sequence[int]
+    is_unread: bool
+    is_muted: bool
+    failed_again: int
+    active_run_id: UUID | None
+
+    @property
+    def open(self) -> int:
+        return self.by_status.get(RecoveryStatus.PENDING, 0)
+
+    @property
+    def open_in_all_sources(self) -> int:
+        return self.all_sources.by_status.get(RecoveryStatus.PENDING, 0)
+
+    @property
+    def held(self) -> int:
+        return self.by_status.get(RecoveryStatus.HELD, 0)
+
+    @property
+    def total(self) -> int:
+        return sum(self.by_status.values())
+
+    @property
+    def recent_failures(self) -> int:
+        return sum(self.hours)
+
+    @property
+    def has_state(self) -> bool:
+        """False if the group is held or fixed only for other sources than the one that is counted."""
+        limits = {GroupState.HELD.value: self.group.held_sources, GroupState.FIXED.value: self.group.fixed_sources}
+        covered = limits.get(self.group.state)
+        return not self.source or covered is None or self.source in covered
+
+    @property
+    def is_all_recovered(self) -> bool:
+        return 0 < self.total == self.by_status.get(RecoveryStatus.RECOVERED)
+
+    @property
+    def is_failed_again_capped(self) -> bool:
+        return self.failed_again == FAILED_AGAIN_CAP
+
+
+def build_rows(
+    groups: Sequence[FailureGroup], *, now: datetime, previous_visit: datetime | None = None, source: str | None = None
+) -> Sequence[GroupRow]:
+    """Return a row for each group.
+
+    Args:
+        groups: The groups. Only those from `lookup.get_groups_with_notes` get a note.
+        now: The end of the trend.
+        previous_visit: The time of the user's previous visit. If None, no group is unread.
+        source: The stored name of the only source to count, or None for all.
+    """
+    group_ids = [group.pk for group in groups]
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    hours = [current_hour - timedelta(hours=age) for age in reversed(range(TREND_HOURS))]
+    letter_counts = counts.count_by_group(group_ids)
+    types = group_types.list_types(group_ids, source=source or "")
+    hourly_counts = counts.get_hourly_counts(group_ids, hours[0], source)
+    failed_again = dict(
+        fetch_all(_COUNT_FAILED_AGAIN, {"cap": FAILED_AGAIN_CAP, "group_ids": group_ids, "source": source})
+    )
+
+    started = Q(state__in=[RunState.RUNNING, RunState.PAUSED])
+    scheduled = Q(state__in=[RunState.PREPARING, RunState.READY], starts_at__isnull=False)
+    runs = sources.get_runs(source).filter(started | scheduled, group_id__in=group_ids)
+    if source:
+        seen = sources.get_seen(source, group_ids)
+        changes = (
+            sources.get_changes(source, previous_visit, limit=len(groups), group_ids=group_ids)
+            if previous_visit
+            else ()
+        )
+        unread = {group_id for changed in changes for group_id in changed}
+    else:
+        seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
+        unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
+    active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
+    candidates = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if may_have_mute(group)])
+    muted_ids = set(candidates.filter(IsFullyMuted(now, source)).values_list("pk", flat=True))
+
+    rows = []
+    for group in groups:
+        by_hour = Counter[datetime]()
+        for hour, _generation, failures in hourly_counts[group.pk]:
+            by_hour[hour] += failures
+        all_sources = letter_counts[group.pk]
+        first_seen_at, last_seen_at = seen.get(group.pk, (None, None))
+        rows.append(
+            GroupRow(
+                group=group,
+                note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
+                types=list(dict.fromkeys(each.name for each in types[group.pk])) or [group.message_type],
+                source_types=types[group.pk],
+                by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
+                source=source,
+                all_sources=all_sources,
+                first_seen_at=first_seen_at,
+                last_seen_at=last_seen_at,
+                hours=[by_hour[hour] for hour in hours],
+                is_muted=group.pk in muted_ids,
+                is_unread=group.pk in unread,
+                failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
+                active_run_id=active_run_ids.get(group.pk),
+            )
+        )
+    return rows

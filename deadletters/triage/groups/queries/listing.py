@@ -1,0 +1,232 @@
+"""Filter, sort and paginate the group list."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.db.models import Q, QuerySet
+from django.db.models.functions import Left
+
+from deadletters.base.filters import CountCursor, Cursor, CursorPage, GroupFilter
+from deadletters.contents.payloads.letters import get_view_version
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, RecoveryStatus
+from deadletters.models.letters import TYPE_PREFIX
+from deadletters.triage.groups.queries import group_types, lookup
+from deadletters.triage.groups.queries.group_rows import GroupRow, build_rows
+from deadletters.triage.groups.queries.mutes import HasMute
+from deadletters.triage.groups.queries.sources import SOURCE_GROUPS
+from deadletters.triage.letters import search
+from queues.db import fetch_all
+from queues.masking.text import mask_text
+
+COUNT_CAP = 10_000
+SCAN_LIMIT = 20_000
+"""The number of most recently seen groups that are searched when no index supports the filter or sort order."""
+SUGGESTION_SAMPLE_SIZE = 1_000
+MAX_SUGGESTIONS = 50
+
+_INDEXED_SORTS = ("last_seen", "open")
+_TIME_SORTS = {"last_seen": "last_seen_at", "first_seen": "first_seen_at"}
+
+_RECENT_FAILURES = """
+SELECT fingerprint, version, occurrence_count AS n FROM (
+    SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_hours WHERE hour >= %(since)s
+    UNION ALL
+    SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_deltas WHERE minute >= %(since)s
+) failures
+"""
+# For each order: the count stored on the group, and a query for the amounts to add to it.
+_COUNT_SORTS = {
+    "open": (
+        "g.open_letters",
+        f"""SELECT fingerprint, version, n FROM deadletters_group_deltas
+             WHERE recovery_status = {RecoveryStatus.PENDING}""",  # noqa: S608 - built from constants
+    ),
+    "total": ("g.letters", "SELECT fingerprint, version, n FROM deadletters_group_deltas"),
+    "rate": ("0::bigint", _RECENT_FAILURES),
+}
+
+# Groups without additions are selected separately, so that an index can return them in order.
+_RANK_BY_COUNT = """
+WITH additions AS MATERIALIZED (
+    SELECT f.group_id, sum(a.n)::bigint AS n
+      FROM ({additions}) a JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+     GROUP BY 1
+), matching AS NOT MATERIALIZED (
+    SELECT * FROM deadletters_failure_groups
+     WHERE %(group_ids)s::uuid[] IS NULL OR group_id = ANY (%(group_ids)s::uuid[])
+)
+(SELECT g.group_id, {stored} AS n FROM matching g
+  WHERE NOT EXISTS (SELECT FROM additions a WHERE a.group_id = g.group_id)
+    AND (%(after_id)s::uuid IS NULL OR ({stored}, g.group_id) < (%(after_count)s, %(after_id)s))
+  ORDER BY n DESC, group_id DESC LIMIT %(limit)s)
+UNION ALL
+SELECT g.group_id, {stored} + a.n FROM matching g JOIN additions a USING (group_id)
+ WHERE %(after_id)s::uuid IS NULL OR ({stored} + a.n, g.group_id) < (%(after_count)s, %(after_id)s)
+ ORDER BY n DESC, group_id DESC LIMIT %(limit)s
+"""
+
+# For each order by count: a query for the amounts to add up for one source.
+_SOURCE_LETTERS = "SELECT fingerprint, version, n FROM deadletters_group_totals WHERE source_table = %(source)s"
+_SOURCE_AMOUNTS = {
+    "open": f"{_SOURCE_LETTERS} AND recovery_status = {RecoveryStatus.PENDING}",
+    "total": _SOURCE_LETTERS,
+    "rate": f"{_RECENT_FAILURES} WHERE source_table = %(source)s",
+}
+_SUM_BY_GROUP = """
+LEFT JOIN (SELECT f.group_id, sum(a.n)::bigint AS n
+             FROM ({amounts}) a JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+            GROUP BY 1) amounts USING (group_id)
+"""
+_RANK_IN_SOURCE = f"""
+SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () AS total FROM ({SOURCE_GROUPS}) s {{join}}) ranked
+ WHERE %(after_id)s::uuid IS NULL OR (rank, group_id) < (%(after_rank)s, %(after_id)s)
+ ORDER BY rank DESC, group_id DESC LIMIT %(limit)s
+"""  # noqa: S608 - built from constants
+
+
+def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | None = None) -> CursorPage[GroupRow]:
+    """Return one page of matching groups. `previous_visit` is the time of the user's previous visit."""
+    if filters.names_secret:
+        return CursorPage(rows=[], total=0)
+    groups = _filter_groups(filters, now)
+    truncated = False
+    source = filters.source_table
+    has_group_terms = not replace(filters, source="").is_empty
+    if has_group_terms or (filters.sort not in _INDEXED_SORTS and not source):
+        truncated = FailureGroup.objects.all()[SCAN_LIMIT:].exists()
+    if truncated:
+        timestamps = FailureGroup.objects.order_by("-last_seen_at").values("last_seen_at")
+        groups = groups.filter(last_seen_at__gte=timestamps[SCAN_LIMIT - 1 : SCAN_LIMIT])
+    total = 0 if source else groups[: COUNT_CAP + 1].count()
+
+    cursors: Sequence[Cursor | CountCursor]
+    if source:
+        group_ids = list(groups.values_list("pk", flat=True)) if has_group_terms else None
+        cursors, total = rank_in_source(
+            source, filters.sort, filters.size + 1, now=now, group_ids=group_ids, after=filters.after
+        )
+    elif column := _TIME_SORTS.get(filters.sort):
+        if isinstance(filters.after, Cursor):
+            groups = groups.filter(**{f"{column}__lte": filters.after.at})
+            groups = groups.exclude(**{column: filters.after.at}, pk__gte=filters.after.id)
+        rows = groups.order_by(f"-{column}", "-pk").values_list(column, "pk")[: filters.size + 1]
+        cursors = [Cursor(at=timestamp, id=group_id) for timestamp, group_id in rows]
+    else:
+        cursors = rank_by_count(
+            filters.sort,
+            filters.size + 1,
+            now=now,
+            group_ids=list(groups.values_list("pk", flat=True)) if truncated or not filters.is_empty else None,
+            after=filters.after if isinstance(filters.after, CountCursor) else None,
+        )
+
+    visible = cursors[: filters.size]
+    return CursorPage(
+        rows=build_rows(
+            lookup.get_groups_with_notes([cursor.id for cursor in visible]),
+            now=now,
+            previous_visit=previous_visit,
+            source=source,
+        ),
+        next=visible[-1] if len(cursors) > filters.size else None,
+        total=min(total, COUNT_CAP + 1),
+        is_capped=total > COUNT_CAP,
+        truncated=truncated,
+        is_indexing=bool(filters.q) and search.has_stale_rows(FailureGroup),
+        scan_limit=SCAN_LIMIT,
+    )
+
+
+def rank_by_count(
+    sort: str, limit: int, *, now: datetime, group_ids: list[UUID] | None = None, after: CountCursor | None = None
+) -> list[CountCursor]:
+    """Return the IDs and exact counts of the highest-ranking groups.
+
+    Args:
+        sort: "open" or "total" for letters, or "rate" for failures in the current and the previous hour.
+        limit: The maximum number of groups.
+        now: The current time, in UTC.
+        group_ids: The groups to rank, or None for all.
+        after: The last entry of the previous page.
+    """
+    stored, additions = _COUNT_SORTS[sort]
+    params: dict[str, Any] = {
+        "group_ids": group_ids,
+        "since": _get_rate_start(now),
+        "after_count": after.count if after else None,
+        "after_id": after.id if after else None,
+        "limit": limit,
+    }
+    rows = fetch_all(_RANK_BY_COUNT.format(stored=stored, additions=additions), params)
+    return [CountCursor(count=count, id=group_id) for group_id, count in rows]
+
+
+def rank_in_source(
+    source: str,
+    sort: str,
+    limit: int,
+    *,
+    now: datetime,
+    group_ids: list[UUID] | None = None,
+    after: Cursor | CountCursor | None = None,
+) -> tuple[Sequence[Any], int]:
+    """Rank the groups of one source by its own letters, in any of `GROUP_SORTS`. See `rank_by_count`.
+
+    Returns:
+        The cursors of the highest-ranking groups, and the number of groups on all pages.
+    """
+    column = _TIME_SORTS.get(sort)
+    join = "" if column else _SUM_BY_GROUP.format(amounts=_SOURCE_AMOUNTS[sort])
+    params: dict[str, Any] = {
+        "source": source,
+        "group_ids": group_ids,
+        "since": _get_rate_start(now),
+        "after_rank": after.at if isinstance(after, Cursor) else after and after.count,
+        "after_id": after and after.id,
+        "limit": limit,
+    }
+    rows = fetch_all(_RANK_IN_SOURCE.format(rank=column or "coalesce(n, 0)", join=join), params)
+    cursors = [Cursor(at=rank, id=pk) if column else CountCursor(count=rank, id=pk) for pk, rank, _total in rows]
+    return cursors, rows[0].total if rows else 0
+
+
+def _get_rate_start(now: datetime) -> datetime:
+    return now.replace(minute=0, second=0, microsecond=0) - timedelta(hours=1)
+
+
+def get_suggestions() -> Mapping[str, Sequence[str]]:
+    """Return the message "types" and "owners" of recent groups, except those that contain a secret."""
+    newest = FailureGroup.objects.order_by("-last_seen_at")
+    rows = newest.values_list("message_type", "owner", named=True)[:SUGGESTION_SAMPLE_SIZE]
+    values: dict[str, set[str | None]] = {
+        "types": {row.message_type for row in rows},
+        "owners": {row.owner for row in rows},
+    }
+    return {
+        key: sorted(name for name in names if name and mask_text(name) == name)[:MAX_SUGGESTIONS]
+        for key, names in values.items()
+    }
+
+
+def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
+    groups = FailureGroup.objects.all()
+    if filters.state == "muted":
+        groups = groups.filter(HasMute(now))
+    elif filters.state:
+        groups = groups.filter(state=filters.state)
+    if filters.owner:
+        groups = groups.filter(Q(owner=None) | Q(owner="") if filters.is_unassigned else Q(owner=filters.owner))
+    if filters.type:
+        groups = groups.filter(group_types.has_type(filters.type, filters.source_table))
+    if term := search.fold(filters.q):
+        by_fingerprint = GroupFingerprint.objects.filter(fingerprint=term).values("group_id")
+        matches = Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
+        # The search text has only the type of the sample.
+        of_type = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(prefix=filters.q)
+        if mask_text(filters.q) == filters.q and of_type.exists():
+            matches |= group_types.has_type(filters.q, filters.source_table)
+        groups = groups.filter(matches)
+    return groups

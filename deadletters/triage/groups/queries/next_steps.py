@@ -1,0 +1,52 @@
+"""Summarize what happens next to a group's unfinished letters."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from uuid import UUID
+
+from deadletters.lifecycle.rules import Decision
+from deadletters.triage.groups.queries.waits import GroupWait, count_waits
+
+_SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.SUSPENDED, Decision.IN_FLIGHT)
+"""A letter in a run has a policy too, but a person may have started the run. A fix retries under any policy."""
+
+
+@dataclass(frozen=True)
+class NextStep:
+    """The waits that differ only in source, type and policy."""
+
+    waits: Sequence[GroupWait]
+
+    @property
+    def policies(self) -> list[tuple[int, str | None]]:
+        """The IDs and unmasked names of the policies that will send the letters."""
+        waits = [wait for wait in self.waits if wait.is_automatic and wait.decision in _SENT_BY_POLICY]
+        return sorted({(wait.policy_id, wait.policy_name) for wait in waits if wait.policy_id})
+
+    @property
+    def newest(self) -> GroupWait:
+        return max(self.waits, key=lambda wait: wait.last_failed_at)
+
+    @property
+    def letters(self) -> int:
+        return sum(wait.letters for wait in self.waits)
+
+    @property
+    def is_lower_bound(self) -> bool:
+        return any(wait.is_lower_bound for wait in self.waits)
+
+    @property
+    def until(self) -> datetime | None:
+        return min((wait.until for wait in self.waits if wait.until), default=None)
+
+
+def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> list[NextStep]:
+    """Return the steps that need a person, then the automatic ones, then the rest, each with the largest first."""
+    waits = count_waits([group_id], source=source, now=now)[group_id]
+    by_reason = defaultdict(list)
+    for wait in waits:
+        by_reason[wait.decision, wait.needs_person, wait.is_automatic, wait.run_id].append(wait)
+    steps = [NextStep(alike) for alike in by_reason.values()]
+    return sorted(steps, key=lambda step: (not step.newest.needs_person, not step.newest.is_automatic, -step.letters))

@@ -1,0 +1,80 @@
+"""The groups, builds and runs of one source. A group can have letters from several sources."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import NamedTuple
+from uuid import UUID
+
+from django.db.models import BooleanField, Func, Q, QuerySet, Value
+
+from deadletters.models import Generation, RecoveryRun
+from queues.db import fetch_all
+
+SOURCE_GROUPS = """
+SELECT f.group_id, min(s.first_seen_at) AS first_seen_at, max(s.last_seen_at) AS last_seen_at,
+       min(s.created_at) AS created_at, max(s.regressed_at) AS regressed_at
+  FROM (SELECT fingerprint, version, first_seen_at, last_seen_at, created_at, regressed_at
+          FROM deadletters_fingerprint_sources WHERE source_table = %(source)s
+        UNION ALL
+        SELECT fingerprint, version, seen_at, seen_at, NULL, NULL
+          FROM deadletters_group_deltas WHERE source_table = %(source)s AND seen_at IS NOT NULL) s
+  JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+ WHERE %(group_ids)s::uuid[] IS NULL OR f.group_id = ANY (%(group_ids)s::uuid[])
+ GROUP BY 1
+"""
+"""The groups that have had a letter from `source`, among `group_ids` unless that is NULL. Includes pending deltas."""
+
+_APPEARED = f"""
+SELECT * FROM (
+    SELECT group_id, s.created_at > %(since)s AS is_new,
+           g.state = 'regressed' AND s.regressed_at >= g.state_at AND s.regressed_at > %(since)s AS is_regressed
+      FROM ({SOURCE_GROUPS}) s JOIN deadletters_failure_groups g USING (group_id)) changes
+ WHERE is_new OR is_regressed LIMIT %(limit)s
+"""  # noqa: S608 - built from constants
+
+
+class Seen(NamedTuple):
+    """The times of the first and the last failure."""
+
+    first: datetime
+    last: datetime
+
+
+class Changes(NamedTuple):
+    """The groups in which a source has failed for the first time, and those that have regressed in it."""
+
+    new: Sequence[UUID]
+    regressed: Sequence[UUID]
+
+
+def get_seen(source: str, group_ids: Sequence[UUID]) -> Mapping[UUID, Seen]:
+    """Return the times of a source's failures by group. Groups without a letter from the source are omitted."""
+    rows = fetch_all(SOURCE_GROUPS, {"source": source, "group_ids": list(group_ids)})
+    return {row.group_id: Seen(row.first_seen_at, row.last_seen_at) for row in rows}
+
+
+def get_changes(source: str, since: datetime, *, limit: int, group_ids: list[UUID] | None = None) -> Changes:
+    """Return up to `limit` groups that are new to a source or have regressed in it after `since`."""
+    rows = fetch_all(_APPEARED, {"source": source, "since": since, "limit": limit, "group_ids": group_ids})
+    return Changes(
+        new=[group_id for group_id, is_new, _ in rows if is_new],
+        regressed=[group_id for group_id, _, is_regressed in rows if is_regressed],
+    )
+
+
+def get_builds(source: str | None) -> QuerySet[Generation]:
+    """Return the builds that concern a source, or all builds.
+
+    Those are its own and, if it follows this project (see `builds.sql`), the project's.
+    """
+    if source is None:
+        return Generation.objects.all()
+    follows_project = Func(Value(source), function="deadletters_follows_project", output_field=BooleanField())
+    return Generation.objects.filter(Q(source=source) | Q(follows_project, source=""))
+
+
+def get_runs(source: str | None) -> QuerySet[RecoveryRun]:
+    """Return the runs that can include letters from a source, or all runs."""
+    if source is None:
+        return RecoveryRun.objects.all()
+    return RecoveryRun.objects.filter(Q(sources=None) | Q(sources__contains=[source]))

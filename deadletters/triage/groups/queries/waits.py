@@ -1,0 +1,119 @@
+"""Count why the unfinished letters of groups wait, for the overview, the group page and alerts.
+
+A group can have a million letters, so not all are examined. An index sorts them into kinds by `WAIT_KEY_SQL`: by type,
+source, status, hold, and whether they have a warning or a time for their retry. The newest and the oldest letters of
+every kind are examined, so that one letter which automation has left is found among any number that it has not.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime
+from uuid import UUID
+
+from django.utils import timezone
+
+from deadletters.lifecycle.policies.waits import list_waits
+from deadletters.lifecycle.rules import Decision
+from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
+from queues.db import fetch_all, uuid_array
+
+SAMPLE_SIZE = 200
+"""The letters that one call examines. The kinds share them, but each gets at least two."""
+MAX_KINDS = 1_000
+"""The kinds that are read for each fingerprint."""
+
+_SAMPLE_SQL = """
+SELECT * FROM deadletters_sample_waits(
+       %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_kinds)s, %(max_type_length)s)
+"""
+
+
+@dataclass(frozen=True, kw_only=True)
+class GroupWait:
+    """The letters of one group, source and type that wait for the same reason.
+
+    Attributes:
+        message_type: Not masked.
+        is_lower_bound: There may be more than `letters`, because not all were examined.
+        needs_person: Automation has left the letters to a person.
+        is_automatic: The wait ends without a person. Neither is true after a person's own hold, mute or pause.
+        until: The earliest known end of a wait. In a run, this is its start or its next probe.
+        letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
+        policy_id: The policy of that letter. `policy_name` is not masked.
+    """
+
+    decision: Decision
+    source: str
+    message_type: str
+    letters: int
+    is_lower_bound: bool
+    needs_person: bool
+    is_automatic: bool
+    until: datetime | None
+    letter_id: UUID
+    last_failed_at: datetime
+    run_id: UUID | None
+    policy_id: int | None
+    policy_name: str | None
+
+
+def count_waits(
+    group_ids: Iterable[UUID],
+    *,
+    source: str | None = None,
+    prefix: str = "",
+    now: datetime | None = None,
+    sample_size: int = SAMPLE_SIZE,
+) -> dict[UUID, list[GroupWait]]:
+    """Return the waits of each group: first those that need a person, and then the largest.
+
+    Makes two queries. If letters are scheduled, it also reads the schedule and the circuit breaker.
+
+    Args:
+        group_ids: The groups. One that has no open, held or recovering letter gets an empty list.
+        source: The stored name of the only source to count.
+        prefix: Count only the message types that start with this.
+        now: The time at which mutes and cooldowns are checked.
+        sample_size: See `SAMPLE_SIZE`. Pass 0 if the numbers of letters do not matter.
+    """
+    by_group: dict[UUID, list[GroupWait]] = {group_id: [] for group_id in group_ids}
+    if not by_group:
+        return by_group
+    params = {
+        "group_ids": uuid_array(by_group),
+        "source": source or "",
+        "prefix": prefix,
+        "sample_size": sample_size,
+        "max_kinds": MAX_KINDS,
+        "max_type_length": MAX_TYPE_LENGTH,
+    }
+    letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
+    alike = defaultdict(list)
+    for wait in list_waits(list(letters), now=now or timezone.now()):
+        if wait.decision is not Decision.INACTIVE:  # It was recovered between the two queries.
+            letter = letters[wait.letter_id]
+            reason = (wait.decision, wait.needs_person, wait.is_automatic)
+            alike[letter.group_id, letter.source, letter.message_type, reason].append(wait)
+
+    for waits in sorted(alike.values(), key=lambda waits: (not waits[0].needs_person, -len(waits), waits[0].decision)):
+        newest = max(waits, key=lambda wait: letters[wait.letter_id].dead_lettered_at)
+        letter = letters[newest.letter_id]
+        by_group[letter.group_id].append(
+            GroupWait(
+                decision=newest.decision,
+                source=letter.source,
+                message_type=letter.message_type,
+                letters=len(waits),
+                is_lower_bound=any(letters[wait.letter_id].is_partial for wait in waits),
+                needs_person=newest.needs_person,
+                is_automatic=newest.is_automatic,
+                until=min((wait.until for wait in waits if wait.until), default=None),
+                letter_id=newest.letter_id,
+                last_failed_at=letter.dead_lettered_at,
+                run_id=newest.run_id,
+                policy_id=newest.policy_id,
+                policy_name=newest.policy_name,
+            )
+        )
+    return by_group

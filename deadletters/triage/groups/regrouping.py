@@ -1,0 +1,90 @@
+"""Steps shared by merging, unmerging and refingerprinting, which all move letters between groups.
+
+Moving a letter never ends a hold or mute on it. Callers work in one transaction and take locks in this order:
+`lock_grouping`, groups, legal holds, letters.
+"""
+
+from django.db.models import Q, QuerySet, Sum
+from django.utils import timezone
+
+from deadletters.base.rights import combine_sources
+from deadletters.models import (
+    Alert,
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    GroupCount,
+    GroupState,
+    LegalHold,
+    RecoveryStatus,
+)
+from deadletters.triage.groups.queries.mutes import has_mute
+from queues.db import execute
+from queues.store.controls import database_now
+
+LOCK_TIMEOUT = "10s"
+
+
+def lock_grouping() -> None:
+    """Exclude the roll-up and other regrouping, and bound lock waits, until the transaction ends."""
+    execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
+    execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
+
+
+def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
+    """Give `target` the hold and the later mute time of `previous`, and other triage that it lacks. Saves `target`."""
+    target.owner = target.owner or previous.owner
+    target.ticket = target.ticket or previous.ticket
+    target.runbook = target.runbook or previous.runbook
+    now = timezone.now()
+    if has_mute(previous, now):
+        already_muted = target.muted_sources if has_mute(target, now) else []
+        target.muted_sources = combine_sources(previous.muted_sources, already_muted)
+        target.muted_at = max(filter(None, [target.muted_at, previous.muted_at]), default=None)
+    if previous.held_at:
+        target.held_with = []  # Only releasing `target` itself ends the combined hold.
+        target.held_sources = combine_sources(previous.held_sources, target.held_sources if target.held_at else [])
+    target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
+    target.muted_until_generation = target.muted_until_generation or previous.muted_until_generation
+    if previous.held_at and not target.held_at:
+        # The hold starts now, so that earlier releases of the target's letters do not override it.
+        target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()
+        target.state, target.state_at = GroupState.HELD, timezone.now()
+    target.save()
+
+
+def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
+    """Copy the active legal holds on `previous`, and on the groups merged into it, to `target`."""
+    active = LegalHold.objects.filter(lifted_at=None)
+    holds = active.filter(Q(group_id=previous.pk) | Q(group_id__in=previous.aliases.values("alias")))
+    for values in holds.values("reason", "placed_by", "placed_at"):
+        if not active.filter(group_id=target.pk, **values).exists():
+            LegalHold.objects.create(group_id=target.pk, **values)
+
+
+def copy_alerts(previous: FailureGroup, target: FailureGroup) -> None:
+    """Keep `target`, which gets letters from `previous`, from repeating what was announced about them."""
+    alerts = list(Alert.objects.filter(key__contains=str(previous.pk)))
+    for alert in alerts:
+        alert.pk, alert.key, alert.letters = None, alert.key.replace(str(previous.pk), str(target.pk)), None
+    Alert.objects.bulk_create(alerts, ignore_conflicts=True)
+
+
+def transfer_letter_holds(letters: QuerySet[DeadLetter], target: FailureGroup) -> None:
+    """Make `target` the group that holds these letters, so that releasing it releases them."""
+    letter_ids = list(letters.select_for_update().order_by("pk").values_list("pk", flat=True))
+    DeadLetter.objects.filter(pk__in=letter_ids).update(held_by_group=target.pk)
+
+
+def save_regrouped(group: FailureGroup) -> None:
+    """Save a locked group with a new row version and the rolled-up counts of its current fingerprints."""
+    condition = Q(fingerprint__in=[])
+    for fingerprint, version in group.fingerprints.values_list("fingerprint", "version"):
+        condition |= Q(fingerprint=fingerprint, version=version)
+    counts = GroupCount.objects.filter(condition).aggregate(
+        total=Sum("n", default=0), open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0)
+    )
+    group.letters, group.open_letters = counts["total"], counts["open"]
+    group.changed_at = database_now()
+    group.row_version += 1
+    group.save()

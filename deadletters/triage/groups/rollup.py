@@ -1,0 +1,82 @@
+"""Roll up pending deltas into group and subject counts, and create missing groups. See `counts.sql`."""
+
+import time
+from collections.abc import Sequence
+from datetime import timedelta
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Exists, OuterRef
+from django.db.models.functions import Now
+
+from deadletters.contents.errors.fingerprints import SQL_VERSION
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupHour, GroupState, HourlyTotal, MinuteTotal
+from deadletters.triage.letters import descriptions
+from queues.db import execute, fetch_value
+
+DELTA_BATCH_SIZE = 20_000
+DESCRIBE_BATCH_SIZE = 200
+DESCRIBE_SECONDS = 5
+"""Hostile errors are slow to mask, and must not keep the next roll-up waiting."""
+TREND_RETENTION = timedelta(days=90)
+MINUTE_RETENTION = timedelta(hours=2)
+NEW_GROUP_PERIOD = timedelta(hours=24)
+
+
+def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
+    """Apply pending deltas in batches and return the number applied.
+
+    Counts are exact even if this has not run, because readers add the pending deltas.
+
+    Args:
+        limit: No further batch starts after this many deltas.
+        min_version: Fingerprints of a lower version are counted but get no new group.
+    """
+    statements = [
+        ("SELECT deadletters_roll_up_groups(%s, %s)", [DELTA_BATCH_SIZE, min_version]),
+        ("SELECT deadletters_roll_up_subjects(%s)", [DELTA_BATCH_SIZE]),
+    ]
+    total = 0
+    for sql, params in statements:
+        while total < limit:
+            applied = fetch_value(sql, params)
+            if not applied:
+                break
+            total += applied
+    describe_new_groups()
+    return total
+
+
+@transaction.atomic
+def describe_new_groups() -> int:
+    """Describe one batch of groups that have no title yet, within `DESCRIBE_SECONDS`. Return their number."""
+    deadline = time.monotonic() + DESCRIBE_SECONDS
+    groups = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")[:DESCRIBE_BATCH_SIZE]
+    for count, group in enumerate(groups, 1):
+        describe_group(group)
+        if time.monotonic() >= deadline:
+            return count
+    return len(groups)
+
+
+def describe_group(group: FailureGroup) -> None:
+    """Save a group's title, pattern, location and sample message, all derived from its masked sample error."""
+    descriptions.describe(group)
+    group.save(update_fields=[*descriptions.FIELDS, "rules_version"])
+
+
+def replace_samples(group_ids: Sequence[UUID]) -> None:
+    """Replace the text that these groups have copied from purged letters. See `samples.sql`."""
+    execute("SELECT deadletters_replace_samples(%s)", [list(group_ids)])
+
+
+def cleanup() -> None:
+    """Delete expired trend data, replace the samples that purges missed, and mark older new groups as ongoing."""
+    sample = DeadLetter.objects.filter(pk=OuterRef("sample_letter_id"))
+    outdated = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False).values_list("pk", flat=True)
+    replace_samples([*outdated[:DELTA_BATCH_SIZE], *GroupAlias.objects.values_list("group", flat=True).distinct()])
+    for model in (GroupHour, HourlyTotal):
+        model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
+    MinuteTotal.objects.filter(minute__lt=Now() - MINUTE_RETENTION).delete()
+    groups = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - NEW_GROUP_PERIOD)
+    groups.update(state=GroupState.ONGOING, state_at=Now())

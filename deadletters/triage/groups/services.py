@@ -1,0 +1,173 @@
+"""Triage a failure group. Used by the dashboard, the admin and the CLI."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import F
+from django.db.models.functions import Now
+
+from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange
+from deadletters.base.rights import combine_sources, get_allowed_sources
+from deadletters.lifecycle.policies import apply
+from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
+from deadletters.triage.groups import regrouping, shared_holds
+from deadletters.triage.groups.queries import counts
+from deadletters.triage.letters.forms import GroupTriageForm
+from deadletters.triage.letters.services.changes import ChangeSet
+
+MUTE_FIELDS = {"muted_until", "muted_until_generation"}
+FIX_FIELDS = {"state", "fixed_in_generation"}
+INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", *MUTE_FIELDS}
+"""Changes to these fields are applied to the group's letters."""
+
+
+@transaction.atomic
+def change_group(
+    *,
+    group_id: UUID,
+    user: Any,
+    changes: Mapping[str, object],
+    reason: str = "",
+    row_version: int | None = None,
+    open_count: int | None = None,
+) -> ChangeSet:
+    """Update a group's triage fields, and return the changes. Nothing is written if no value differs.
+
+    Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
+    Holds and mutes reach the first batch of letters immediately and the rest in the background.
+
+    Letters of other sources can join the group later. So if the user's permissions are limited, a hold, mute or fix
+    covers only the sources that they have now. Repeating a decision extends it to the user's sources.
+
+    Args:
+        group_id: The group to change.
+        user: Needs the triage permission for all sources of the group's letters, except to end a decision that covers
+            only their own. Marking the group as fixed in a build retries its letters, so that also needs the recover
+            permission.
+        changes: New values for fields of `GroupTriageForm`.
+        reason: A comment for the audit log.
+        row_version: The version that the user saw, or None to skip the check.
+        open_count: The number of open letters that the user saw. New failures do not change the row version, but a
+            group that has more open letters than this is not resolved.
+
+    Raises:
+        PermissionDenied: The user lacks a permission.
+        FailureGroup.DoesNotExist: The group is unknown or has been merged.
+        StaleChange: The group has changed since the user saw it.
+        ValidationError: A field cannot be changed or its value is invalid.
+    """
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
+    group = _lock_for_change(group_id, changes)
+    if not ends_own_decision(user, group, changes):
+        authorize_groups(user, permissions.TRIAGE, [group_id])
+    if row_version not in (None, group.row_version):
+        raise StaleChange
+    cleaned = GroupTriageForm(changes, instance=group, reason=reason).get_values()
+    if open_count is not None and cleaned.get("state") == GroupState.RESOLVED and count_open(group) > open_count:
+        raise StaleChange
+    sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
+    is_wider = group.muted_sources is not None and (sources is None or not set(sources) <= set(group.muted_sources))
+    if is_wider and any(cleaned.get(name) for name in MUTE_FIELDS):
+        cleaned = {**dict.fromkeys(MUTE_FIELDS), **cleaned}  # The other conditions were not meant for these sources.
+    cleaned = {**cleaned, **_extend_decisions(user, group, cleaned)}
+    changed = ChangeSet.compare(group, cleaned)
+    if not changed:
+        return changed
+
+    if "state" not in cleaned:
+        cleaned["state"] = _get_implied_state(group, changed)
+        changed = ChangeSet.compare(group, cleaned)
+    values = _build_update(changed, sources)
+    if cleaned["state"] == GroupState.FIXED and changed.after.keys() & FIX_FIELDS:
+        authorize_groups(user, permissions.RECOVER, [group_id])
+        values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
+
+    FailureGroup.objects.filter(pk=group_id).update(**values)
+    if INHERITED_FIELDS.intersection(changed.after):
+        changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
+    if "held_at" in values:
+        shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
+    before, after = changed.as_json()
+    after |= changed.cancellation.as_json()
+    log.record(actor=actor, action="triage", group_id=group_id, before=before, after=after, reason=reason)
+    return changed
+
+
+def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGroup:
+    if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
+        regrouping.lock_grouping()  # More than one group may be locked.
+    # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
+    return FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
+
+
+def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
+    """Return the group's state after a change that does not set the state."""
+    disposition = changed.after.get("operator_disposition")
+    if disposition == Disposition.HOLD_INDEFINITELY:
+        return GroupState.HELD.value
+    if group.state == GroupState.NEW or (group.state == GroupState.HELD and disposition == Disposition.NONE):
+        return GroupState.ONGOING.value
+    return group.state
+
+
+def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, Any]:
+    """Return the changed fields with their timestamps, and with the sources that a new hold or mute covers."""
+    values = {**changed.after, "row_version": F("row_version") + 1}
+    if any(changed.after.get(name) for name in MUTE_FIELDS):
+        values["muted_sources"] = sources
+    if "muted_sources" in values:
+        values["muted_at"] = Now()
+    if "state" in changed.after:
+        values["state_at"] = Now()
+    disposition = changed.after.get("operator_disposition")
+    if disposition is not None:
+        values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
+        values["held_sources"], values["held_with"] = sources, []
+    elif "held_sources" in changed.after:
+        values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
+        values["held_with"] = []
+    return values
+
+
+def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
+    """Return the sources of each hold, mute or fix that `values` repeats, with the user's sources added."""
+    differing = ChangeSet.compare(group, values).after.keys()
+    sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
+    extended = {}
+    if group.is_held and values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        extended["held_sources"] = combine_sources(group.held_sources, sources)
+    if any(values.get(name) for name in MUTE_FIELDS) and not differing & MUTE_FIELDS:
+        extended["muted_sources"] = combine_sources(group.muted_sources, sources)
+    if group.state == GroupState.FIXED and values.keys() & FIX_FIELDS and not differing & FIX_FIELDS:
+        sources = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
+        extended["fixed_sources"] = combine_sources(group.fixed_sources, sources)
+    return extended
+
+
+def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> None:
+    """Raise `PermissionDenied` unless the user has a permission for all sources of the letters in each group."""
+    if not get_allowed_sources(user, permission).is_all:
+        log.authorize_ignoring_limits(user, permission)
+        for letters in counts.count_by_group(list(group_ids)).values():
+            log.authorize(user, permission, sources=letters.sources)
+
+
+def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
+    """Return True if the changes only end a hold, mute or fix that covers no other sources than the user's."""
+    sources = get_allowed_sources(user, permissions.TRIAGE)
+    if changes == {"operator_disposition": Disposition.NONE}:
+        return group.is_held and sources.covers(group.held_sources)
+    if changes.get("state") == GroupState.ONGOING and changes.keys() <= FIX_FIELDS:
+        return group.state == GroupState.FIXED and sources.covers(group.fixed_sources)
+    is_unmute = bool(changes) and changes.keys() <= MUTE_FIELDS and not any(changes.values())
+    return is_unmute and any(getattr(group, name) for name in MUTE_FIELDS) and sources.covers(group.muted_sources)
+
+
+def count_open(group: FailureGroup) -> int:
+    """Return the exact number of open letters in a group."""
+    return counts.count_by_group([group.pk])[group.pk].by_status.get(RecoveryStatus.PENDING, 0)

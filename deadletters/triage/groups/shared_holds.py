@@ -1,0 +1,76 @@
+"""Extend a group's hold to the groups that an edit of its failing line creates.
+
+Their fingerprints have the same `site`. So do those of other lines of the function, which cannot be told from an edit
+when they first fail. A group that appears during the hold is therefore always held, but an existing one only if it has
+recently replaced the held group.
+"""
+
+from datetime import timedelta
+
+from django.db.models import QuerySet
+from django.db.models.functions import Now
+
+from deadletters.audit import log
+from deadletters.base.rights import combine_sources
+from deadletters.lifecycle.policies import apply
+from deadletters.models import Disposition, FailureGroup, GroupFingerprint, GroupHour, GroupState
+from deadletters.triage.groups import regrouping
+from deadletters.triage.groups.queries import lookup
+from queues.store.controls import database_now
+
+DEPLOYMENT_PERIOD = timedelta(hours=24)
+"""How long after its first failure a group can still be taken for an edit of another."""
+
+
+def select_siblings(group: FailureGroup) -> QuerySet[FailureGroup]:
+    """Return the other groups that fail with the same error in the same function."""
+    fingerprints = GroupFingerprint.objects.filter(site__in=group.fingerprints.values("site")).exclude(group=group)
+    return FailureGroup.objects.filter(pk__in=fingerprints.values("group")).order_by("pk")
+
+
+def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> None:
+    """Hold a locked group until `holder` is released. A hold of its own only gains the sources, and does not end."""
+    sources = combine_sources(holder.held_sources, group.held_sources if group.is_held else [])
+    if not group.is_held or group.held_with:
+        group.held_with = sorted({*group.held_with, *(holder.held_with or [holder.pk])} - {group.pk})
+    if not group.is_held or sources != group.held_sources:
+        group.state, group.held_at, group.held_sources = GroupState.HELD, database_now(), sources
+        _set_disposition(group, Disposition.HOLD_INDEFINITELY, actor)
+    group.save()
+
+
+def update_followers(group: FailureGroup, actor: log.Actor) -> None:
+    """Pass on a group's new, extended or ended hold."""
+    held = FailureGroup.objects.filter(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    followers = held.filter(held_with__overlap=[group.pk, *group.aliases.values_list("pk", flat=True)])
+    for follower in followers.order_by("pk").select_for_update():
+        if group.is_held:
+            hold_with(follower, group, actor)
+            continue
+        holders = lookup.get_groups_by_id(follower.held_with)
+        follower.held_with = [pk for pk, holder in holders.items() if holder.is_held]
+        if not follower.held_with:
+            follower.held_at = None
+            if follower.state == GroupState.HELD:
+                follower.state = GroupState.ONGOING
+            _set_disposition(follower, Disposition.NONE, actor)
+        follower.save()
+    if group.is_held:
+        later = select_siblings(group).filter(first_seen_at__gt=group.first_seen_at)
+        for sibling in later.filter(first_seen_at__gt=Now() - DEPLOYMENT_PERIOD).select_for_update():
+            if _get_builds(group).isdisjoint(_get_builds(sibling)):  # Two lines that fail on one build are no edit.
+                hold_with(sibling, group, actor)
+
+
+def _set_disposition(group: FailureGroup, disposition: Disposition, actor: log.Actor) -> None:
+    before, after = ({"operator_disposition": int(value)} for value in (group.operator_disposition, disposition))
+    group.operator_disposition, group.state_at = disposition, database_now()
+    regrouping.save_regrouped(group)
+    after |= apply.enqueue_group_update(group.pk).as_json()
+    reason = "Follows the hold of another group that fails in the same function."
+    log.record(actor=actor, action="triage", group_id=group.pk, before=before, after=after, reason=reason)
+
+
+def _get_builds(group: FailureGroup) -> set[str]:
+    hours = GroupHour.objects.filter(fingerprint__in=group.fingerprints.values("fingerprint"), occurrence_count__gt=0)
+    return set(hours.values_list("generation", flat=True).distinct())

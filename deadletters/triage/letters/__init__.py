@@ -1,0 +1,1 @@
+"""List, search, annotate, edit, hold, give up and purge dead letters. Start with `actions`."""

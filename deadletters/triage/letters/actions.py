@@ -1,0 +1,257 @@
+"""The table of actions on a dead letter. The services enforce it, and the pages, API, admin and CLI are built from it.
+
+CONTRIBUTING.md explains how to add an action.
+"""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base import permissions
+from deadletters.base.exceptions import reason_required
+from deadletters.base.filters.letters import STATUSES
+from deadletters.base.labels import get_label
+from deadletters.base.rights import get_allowed_sources
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, REDELIVERED, Event, get_statuses
+from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.triage.letters import reopening
+
+_STATUS_NAMES = {status: name for name, status in STATUSES.items()}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Action:
+    """An action on a letter. It is a *triage action* if it has `values` or `fields`; the others have their own service.
+
+    Attributes:
+        name: The action's name in forms, the API and the CLI.
+        permission: Needed in every interface. An action that sends a message whatever the recovery policy says must
+            need `permissions.RECOVER`.
+        statuses: The statuses in which the action is allowed.
+        explain_obstacle: Returns why the action is refused for a letter in such a status, or "". See `get_obstacle`.
+        obstacle_columns: The columns that `explain_obstacle` reads.
+        values: The new values of the letter's columns. A function is called without arguments.
+        fields: The fields of `LetterTriageForm` that the user enters.
+        past_label: The label in the past tense. It is followed by a number of letters.
+        description: The effect, for confirmation pages and `--help`.
+        undo: The name of the action that reverses this one.
+        is_destructive: The letter's page asks for a reason first.
+        needs_reason: A reason is required. Lists offer the action only in bulk, and only if filtered by status.
+        has_button: False if the dashboard does not offer the action.
+        icon: The name of an icon.
+        key: The keyboard shortcut.
+    """
+
+    name: str
+    label: Any
+    permission: str
+    statuses: Collection[int] = tuple(RecoveryStatus)
+    explain_obstacle: Callable[[DeadLetter], str] | None = None
+    obstacle_columns: Sequence[str] = ()
+    values: Mapping[str, Any] = field(default_factory=dict)
+    fields: Sequence[str] = ()
+    past_label: Any = ""
+    description: Any = ""
+    undo: str = ""
+    is_destructive: bool = False
+    needs_reason: bool = False
+    has_button: bool = True
+    icon: str = ""
+    key: str = ""
+
+    def is_permitted(self, user: Any, letter: DeadLetter) -> bool:
+        """Return True if the user has the action's permission for the letter's source."""
+        return letter.source_table in get_allowed_sources(user, self.permission)
+
+    def get_blocking_status(self, letter: DeadLetter) -> str | None:
+        """Return the name of the letter's status, such as "given_up", if it does not allow this action."""
+        return None if letter.recovery_status in self.statuses else _STATUS_NAMES[letter.recovery_status]
+
+    def get_obstacle(self, letter: DeadLetter) -> str:
+        """Return the status or restriction that prevents this action, as the end of "The letter is …", or ""."""
+        if status := self.get_blocking_status(letter):
+            return get_label(status)
+        return self.explain_obstacle(letter) if self.explain_obstacle else ""
+
+    def check_reason(self, reason: str) -> None:
+        """Raise `ValidationError` if a required reason is blank."""
+        if self.needs_reason and not reason.strip():
+            raise reason_required(str(_("for the audit log")))
+
+    def check_status(self, letter: DeadLetter) -> None:
+        """Raise `ValidationError`, with the code "wrong_status", if the action has an obstacle."""
+        if obstacle := self.get_obstacle(letter):
+            message = _("“%(action)s” is not possible: the letter is %(status)s.")
+            params = {"action": self.label, "status": obstacle}
+            raise ValidationError({"action": ValidationError(message % params, code="wrong_status")})
+
+    def get_values(self) -> dict[str, Any]:
+        return {name: value() if callable(value) else value for name, value in self.values.items()}
+
+    @property
+    def cancels_recovery(self) -> bool:
+        return RECOVERING in self.statuses and cancels_recovery(self.values)
+
+    def applies_to(self, letter: DeadLetter) -> bool:
+        """Return True if the action is allowed, and the letter does not already have its `values`."""
+        if letter.recovery_status == RECOVERING and self.cancels_recovery:
+            return True
+        return not self.get_obstacle(letter) and bool(not self.values or get_differences(letter, self.get_values()))
+
+    def has_button_for(self, status: int | None) -> bool:
+        """Return True if the dashboard offers the action for letters in a status. None stands for any status."""
+        if status is None:
+            return self.has_button and not self.needs_reason
+        return self.has_button and status in self.statuses and status != self.values.get("recovery_status")
+
+
+_TABLE = (
+    Action(name="recover", label=_("Recover"), permission=permissions.RECOVER, statuses=get_statuses(Event.SEND)),
+    Action(
+        name="retry_now",
+        label=_("Retry now"),
+        permission=permissions.RECOVER,
+        statuses=(*get_statuses(Event.RELEASE), RECOVERING),
+        explain_obstacle=lambda letter: str(_("without a destination")) if letter.unrecoverable_reason else "",
+        obstacle_columns=("origin", "destination"),
+        values={"operator_disposition": Disposition.RETRY_NOW, "recovery_status": OPEN, "hold_reason": None},
+        past_label=_("Scheduled"),
+        description=_("The scheduler recovers the letters, whatever their policy, unless they have warnings."),
+        has_button=False,  # The dashboard has Recover.
+    ),
+    Action(
+        name="hold",
+        label=_("Hold"),
+        permission=permissions.TRIAGE,
+        statuses=get_statuses(Event.HOLD, Event.CANCEL),
+        values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
+        past_label=_("Held"),
+        description=_("Held letters are not retried automatically until they are released."),
+        undo="release",
+        icon="state-held",
+        key="h",
+    ),
+    Action(
+        name="release",
+        label=_("Release"),
+        permission=permissions.TRIAGE,
+        statuses=(*get_statuses(Event.RELEASE), RECOVERING),
+        values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN, "hold_reason": None},
+        past_label=_("Released"),
+        description=_("Released letters follow their recovery policy again."),
+        undo="hold",
+        key="h",
+    ),
+    Action(
+        name="give_up",
+        label=_("Give up"),
+        permission=permissions.TRIAGE,
+        statuses=get_statuses(Event.GIVE_UP, Event.CANCEL),  # An operator can confirm a policy's decision.
+        values={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED, "recovery_status": GIVEN_UP},
+        past_label=_("Gave up"),
+        description=_("The letters are closed, and streams that they block continue without them."),
+        undo="reopen",
+        is_destructive=True,
+        icon="state-given-up",
+    ),
+    Action(
+        name="reopen",
+        label=_("Reopen"),
+        permission=permissions.TRIAGE,
+        statuses=get_statuses(Event.REOPEN, to=OPEN),
+        values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN},
+        past_label=_("Reopened"),
+        description=_("Reopened letters can be recovered again."),
+        undo="give_up",
+    ),
+    Action(
+        name="reopen_recovered",
+        label=_("Reopen and hold"),
+        permission=permissions.RECOVER,
+        statuses=get_statuses(Event.REOPEN, to=HELD),
+        explain_obstacle=reopening.explain_obstacle,
+        obstacle_columns=("source_table", "origin", "destination"),
+        values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
+        past_label=_("Reopened and held"),
+        description=_(
+            "Recovered letters are held, so that a person can recover them again. That may repeat their work."
+        ),
+        needs_reason=True,
+    ),
+    Action(
+        name="assign",
+        label=_("Assign"),
+        permission=permissions.TRIAGE,
+        fields=("owner",),
+        past_label=_("Assigned"),
+        description=_("The new owner replaces any current owner."),
+        icon="person",
+        key="a",
+    ),
+    Action(
+        name="mute",
+        label=_("Mute"),
+        permission=permissions.TRIAGE,
+        fields=("muted_until", "muted_until_generation"),
+        past_label=_("Muted"),
+        description=_("Automatic retries wait until the time has passed and the build is deployed."),
+        icon="mute",
+    ),
+    Action(
+        name="note",
+        label=_("Add note"),
+        permission=permissions.TRIAGE,
+        past_label=_("Added a note to"),
+        description=_("Notes cannot be edited or deleted."),
+        key="n",
+    ),
+    Action(name="edit", label=_("Edit"), permission=permissions.EDIT_PAYLOAD, statuses=(OPEN, HELD)),
+    Action(name="reveal", label=_("Reveal"), permission=permissions.REVEAL),
+    Action(
+        name="purge",
+        label=_("Purge"),
+        permission=permissions.PURGE,
+        statuses=(OPEN, HELD, RecoveryStatus.RECOVERED, GIVEN_UP, REDELIVERED),
+    ),
+)
+
+ACTIONS = {action.name: action for action in _TABLE}
+TRIAGE_ACTIONS = {action.name: action for action in _TABLE if action.values or action.fields}
+BULK_ACTIONS = {**TRIAGE_ACTIONS, "note": ACTIONS["note"]}
+TRIAGE_PERMISSIONS = sorted({action.permission for action in BULK_ACTIONS.values()})
+TRIAGE_COLUMNS = sorted({"held_by_group", *(name for action in _TABLE for name in (*action.values, *action.fields))})
+
+
+def cancels_recovery(values: Mapping[str, Any]) -> bool:
+    """Return True if saving the values withdraws a letter's recovery, provided that it has not been sent."""
+    return values.get("recovery_status") in (HELD, GIVEN_UP)
+
+
+def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values that would change a letter.
+
+    A recovering letter keeps its status. Its disposition takes effect when the recovery ends. Holding a letter
+    that its group holds makes the hold the letter's own, and reopening a letter does not end its hold.
+    """
+    if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        values = {**values, "held_by_group": None}
+    if letter.recovery_status == GIVEN_UP and letter.hold_reason and values.get("recovery_status") == OPEN:
+        values = {**values, "recovery_status": HELD}
+    differences = {name: value for name, value in values.items() if value != getattr(letter, name)}
+    if letter.recovery_status == RECOVERING:
+        differences.pop("recovery_status", None)
+    if letter.recovery_status == REDELIVERED and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        differences.pop("operator_disposition", None)
+    return differences
+
+
+def get_buttons(letter: DeadLetter) -> list[Action]:
+    """Return the triage actions that the dashboard offers for a letter, to a user who has their permissions."""
+    return [
+        action
+        for action in TRIAGE_ACTIONS.values()
+        if action.has_button_for(letter.recovery_status) and action.applies_to(letter)
+    ]

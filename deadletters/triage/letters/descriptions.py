@@ -1,0 +1,76 @@
+"""Derive a group's title, pattern, location and sample text from the masked error of its sample letter."""
+
+from django.db.models import Exists, OuterRef
+from django.db.models.functions import Left
+
+from deadletters.contents.errors.error_lines import get_error_line
+from deadletters.contents.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
+from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, get_view_version
+from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_error
+from deadletters.contents.payloads.secrets import hide_secrets
+from deadletters.models import DeadLetter, FailureGroup, Occurrence
+from queues.core.outcomes import FailureReason
+from queues.masking.text import mask_and_truncate, mask_text
+
+FIELDS = ("title", "pattern", "location", "sample_message", "sample_line")
+MAX_SAMPLE_LENGTH = 500
+MAX_LENGTH_IN_REQUEST = 16_000
+"""Characters of a sample error that a request masks, if no worker has described the group under the current rules."""
+_WHOLE_ERROR = Left("error_text", 2 * MAX_FIELD_LENGTH)
+
+
+def described(group: FailureGroup) -> FailureGroup:
+    """Return the group for display. Its `FIELDS` are first replaced in memory if they are stale."""
+    refresh(group, in_request=True)
+    return group
+
+
+def group_title(group: FailureGroup) -> str:
+    """Return a group's masked title."""
+    return mask_text(described(group).title)
+
+
+def refresh(group: FailureGroup, *, in_request: bool = False) -> None:
+    """Describe a group again unless it was described under the current rules. Does not save."""
+    if not group.title:
+        describe(group, in_request=in_request)
+    elif group.rules_version != get_view_version():
+        # The sample letter may have failed differently since, and then belongs to another group.
+        fingerprint = {"fingerprint": OuterRef("error_fingerprint"), "version": OuterRef("error_fingerprint_version")}
+        is_in_group = Exists(group.fingerprints.filter(**fingerprint))
+        columns = (ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason")
+        letters = DeadLetter.objects.filter(is_in_group, pk__in=[group.sample_letter_id])
+        earlier = Occurrence.objects.filter(is_in_group, dead_letter__in=[group.sample_letter_id]).order_by("number")
+        if sample := letters.values_list(*columns).first() or earlier.values_list(*columns).first():
+            _describe_error(group, sample, in_request=in_request)
+        else:  # Only the copies remain.
+            for name in FIELDS:
+                setattr(group, name, (text := getattr(group, name)) and mask_text(text))
+            group.rules_version = get_view_version()
+
+
+def describe(group: FailureGroup, *, in_request: bool = False) -> None:
+    """Set a group's `FIELDS` and `rules_version` from its sample. Does not save.
+
+    With `in_request`, no large payload is read. The result may then be a notice, and must not be saved.
+    """
+    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
+    sample = letters.values_list(ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason").first()
+    _describe_error(group, sample or (group.sample_line, "", FailureReason.UNKNOWN), in_request=in_request)
+
+
+def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, int], *, in_request: bool) -> None:
+    text, cause, reason = sample
+    if text and group.sample_letter_id:
+        hide = hide_in_letter_error if in_request else hide_secrets
+        text = hide(group.sample_letter_id, text)
+    text = text and mask_and_truncate(text, MAX_LENGTH_IN_REQUEST if in_request else MAX_FIELD_LENGTH)
+    error = compute_fingerprint(text, cause=cause or "", reason=reason)
+    # An error without an exception type is titled with a real message, which is easier to read than its pattern.
+    is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
+    group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern else error.title
+    group.pattern = error.pattern
+    group.location = error.location
+    group.sample_message = error.message[:MAX_SAMPLE_LENGTH]
+    group.sample_line = get_error_line(text)
+    group.rules_version = get_view_version()

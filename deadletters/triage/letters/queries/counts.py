@@ -1,0 +1,113 @@
+"""Count the letters that match a filter, using the counter tables where possible."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from django.db.models import Count, Q, QuerySet, Sum
+
+from deadletters.base.filters import STATUSES, LetterFilter
+from deadletters.models import DeadLetter, GroupDelta, SourceCount
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.rows import LetterRow
+
+RECOVERABLE_STATUSES = ACTIONS["recover"].statuses
+RECOVERABLE_COUNT_LIMIT = 1_000
+"""Above this many matches, recoverable letters are not counted separately, because that means reading every row."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class LetterCount:
+    """The size of a set of letters.
+
+    Attributes:
+        total: The number of letters.
+        recoverable: How many of them are open or held.
+        is_capped: True if counting stopped early, so that `total` is one more than the cap.
+        is_recoverable_exact: False if `recoverable` is only an upper bound.
+    """
+
+    total: int
+    recoverable: int
+    is_capped: bool = False
+    is_recoverable_exact: bool = True
+
+
+def count_letters(
+    filters: LetterFilter, *, now: datetime, exactly: bool = False, querysets: Sequence[QuerySet[DeadLetter]] = ()
+) -> LetterCount:
+    """Count the letters that match a filter.
+
+    Args:
+        filters: The filter. Its cursor is ignored.
+        now: The reference time for relative dates.
+        exactly: Keep counting past `listing.COUNT_CAP` or `listing.SEARCH_COUNT_CAP`.
+        querysets: `LetterPage.querysets`, if available, to avoid building them again.
+    """
+    if stored_count := read_counters(filters):
+        return stored_count
+    querysets = querysets or listing.get_querysets(filters, now)
+    is_recoverable = Q(recovery_status__in=RECOVERABLE_STATUSES)
+
+    cap = listing.SEARCH_COUNT_CAP if filters.search_text or filters.reads_payloads else listing.COUNT_CAP
+    if listing.requires_scan(filters) and not exactly:
+        # A scan reads every row anyway, so both numbers come from one pass.
+        total = recoverable = 0
+        for letters in querysets:
+            statuses = letters.values("recovery_status")[: cap + 1 - total]
+            counts = statuses.aggregate(total=Count("*"), recoverable=Count("recovery_status", filter=is_recoverable))
+            total += counts["total"]
+            recoverable += counts["recoverable"]
+        return LetterCount(total=total, recoverable=recoverable, is_capped=total > cap)
+
+    if exactly:
+        total = sum(letters.count() for letters in querysets)
+    else:
+        total = listing.count_capped(querysets, cap, is_search=bool(filters.q))
+    is_capped = not exactly and total > cap
+    if filters.status:
+        recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
+    elif total > RECOVERABLE_COUNT_LIMIT:
+        return LetterCount(total=total, recoverable=total, is_capped=is_capped, is_recoverable_exact=False)
+    else:
+        recoverable = listing.count_capped([letters.filter(is_recoverable) for letters in querysets]) if total else 0
+    return LetterCount(total=total, recoverable=recoverable, is_capped=is_capped)
+
+
+def read_counters(filters: LetterFilter) -> LetterCount | None:
+    """Return an exact count from the counter tables, or None if they do not cover the filter."""
+    if filters.is_other_source or filters.names_secret or not set(filters.terms) <= {"status", "source", "disposition"}:
+        return None
+    lookups = {
+        "recovery_status": STATUSES.get(filters.status),
+        "source_table": filters.source_table,
+        "operator_disposition": filters.disposition_number,
+    }
+    by_source = count_by_source(**{lookup: value for lookup, value in lookups.items() if value is not None})
+    return sum_statuses(sum(by_source.values(), Counter()))
+
+
+def count_by_source(**lookups: object) -> defaultdict[str, Counter[int]]:
+    """Return the exact number of letters by source table and recovery status. `lookups` filter `SourceCount`."""
+    rolled_up, pending = (
+        model.objects.filter(**lookups).values_list("source_table", "recovery_status").annotate(Sum("n"))
+        for model in (SourceCount, GroupDelta)
+    )
+    counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
+    # One query reads both tables, so a concurrent roll-up cannot make a delta count twice.
+    for source, status, total in rolled_up.union(pending, all=True):
+        counts[source][status] += int(total)
+    return counts
+
+
+def count_rows(rows: Iterable[LetterRow]) -> LetterCount:
+    """Count rows that are already loaded."""
+    return sum_statuses(Counter(row.letter.recovery_status for row in rows))
+
+
+def sum_statuses(by_status: Mapping[int, int]) -> LetterCount:
+    """Add up a mapping of recovery status to number of letters."""
+    recoverable = sum(by_status.get(status, 0) for status in RECOVERABLE_STATUSES)
+    return LetterCount(total=sum(by_status.values()), recoverable=recoverable)

@@ -1,0 +1,191 @@
+"""Load one letter and its related records."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, cast
+from uuid import UUID
+
+from django.contrib.postgres.fields import ArrayField
+from django.db.models import F, Func, OuterRef, Q, Subquery, TextField
+from django.db.models.fields.json import KT
+from django.db.models.functions import Left
+
+from deadletters.client.messaging.messages import EXPECTED_KEY
+from deadletters.common.stack_traces import MAX_TEXT_LENGTH
+from deadletters.connectors import destinations
+from deadletters.connectors.celery import task_queues
+from deadletters.contents.payloads.letters import CONTENT_COLUMNS, MaskedLetter, mask_letter, with_contents
+from deadletters.contents.payloads.page_errors import hide_in_letter_error
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterPayload,
+    DeadLetterSubject,
+    FailureGroup,
+    Note,
+    Occurrence,
+    OperatorAction,
+    RecoveryItem,
+    RecoveryStatus,
+    RecoveryToken,
+)
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.queries.versions import get_versions
+from deadletters.triage.letters.tasks import CallChoice, describe_choices
+from queues.core.messages import as_uuid, stream_uuid
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.masking.quoted import Secrets
+from queues.models import StoredEvent
+
+MAX_OCCURRENCES = 50
+MAX_NOTES = 100
+MAX_SUBJECTS = 200
+MAX_RUNS = 20
+MANUAL_LINKS = Func("pk", function="deadletters_get_manual_links", output_field=ArrayField(TextField()))
+
+
+@dataclass(frozen=True, kw_only=True)
+class LetterRecords:
+    """The records shown on a letter's page. `group` is None until the roll-up has created it."""
+
+    occurrences: Sequence[Occurrence] = ()
+    subjects: Sequence[DeadLetterSubject] = ()
+    versions: Sequence[DeadLetterPayload] = ()
+    items: Sequence[RecoveryItem] = ()
+    group: FailureGroup | None = None
+
+
+def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
+    """Return a letter that can be passed to `mask_letter`. Its `error_text` is partly masked, so never save it.
+
+    With `lock`, the letter is locked until the transaction ends.
+
+    Raises:
+        DeadLetter.DoesNotExist: There is no such letter.
+    """
+    letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
+    letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
+    letters = letters.annotate(manual_links=MANUAL_LINKS)
+    # "+ 0" keeps the planner from scanning the primary key backwards instead of using the letter's index.
+    receipts = RecoveryToken.objects.filter(dead_letter=OuterRef("pk"), confirmed_at__isnull=False)
+    latest_receipt = receipts.order_by((F("pk") + 0).desc())[:1]
+    letters = letters.annotate(logged_warning=Subquery(latest_receipt.values("logged_warning")))
+    if lock:
+        letters = letters.select_for_update()
+    letter: Any = letters.get(pk=dead_letter_id)
+    letter.masked_view = MaskedLetter(copy(letter))  # The copy keeps the original error.
+    letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
+    letter.logged_warning = letter.masked_view.secrets.hide(letter.logged_warning or "")
+    if letter.refusal:
+        letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
+    return cast(DeadLetter, letter)
+
+
+def get_letter_without_payload(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
+    """Like `get_letter`, for a page that shows neither the letter's contents nor its refusal."""
+    letters = DeadLetter.objects.defer(*CONTENT_COLUMNS)
+    letter = (letters.select_for_update() if lock else letters).get(pk=dead_letter_id)
+    letter.error_text = letter.error_text and hide_in_letter_error(letter.pk, letter.error_text)
+    return letter
+
+
+def get_notices(letter: DeadLetter) -> dict[str, Any]:
+    """Return the masked `notices` about recovering a letter now, and the `new_route` of its task or None."""
+    if letter.recovery_status == RecoveryStatus.RECOVERING:
+        return {"notices": destinations.get_notices(letter), "new_route": None}
+    if not (letter.is_routable and ACTIONS["recover"].applies_to(letter)):
+        return {"notices": [], "new_route": None}
+    new_route = task_queues.find_new_route(letter) if letter.is_celery_task else None
+    return {"notices": destinations.get_notices(letter), "new_route": new_route}
+
+
+def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
+    """Return the calls between which a person has to choose, for a letter from `get_letter`."""
+    new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
+    if new_parameters is None:
+        return []
+    return describe_choices(letter.message_type, mask_letter(letter), new_parameters, fits_by_name=letter.fits_by_name)
+
+
+def get_secrets(letter: DeadLetter) -> Secrets:
+    """Return the values to hide in a letter's errors. This needs no query if `get_letter` has loaded it."""
+    return mask_letter(letter if hasattr(letter, "masked_view") else get_letter(letter.pk)).secrets
+
+
+def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int | None]:
+    """Return when an inbox message or an event was stored, and an event's ID and version. Any may be unknown."""
+    row = DeadLetter.objects.filter(pk=letter.pk)
+    if letter.source_table == INBOX:
+        with suppress(ValueError):  # Any SQL client may have written the column.
+            received_at = row.values_list(KT("source_row__received_at"), flat=True).first()
+            return datetime.fromisoformat(received_at or ""), None, None
+    elif letter.source_table == PERSPECTIVES:
+        event_id: Any = as_uuid(row.values_list(KT("envelope__event_id"), flat=True).first())
+        events = StoredEvent.objects.filter(event_id=event_id).values_list("created_at", "event_id", "version")
+        return events.first() or (None, event_id, None)
+    return None, None, None
+
+
+def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
+    """Return the newest other letters whose messages failed with the token of one of this letter's recoveries."""
+    if not (letter.recoveries_total and (letter.origin or letter.source_table == OUTBOX)):
+        return []
+    others = DeadLetter.objects.filter(pk__in=letter.tokens.values("other_letter_id"))
+    return list(others.only("message_type").order_by("-pk")[:limit])
+
+
+def get_stream_name(letter: DeadLetter) -> str | None:
+    """Return the name that the sender gave to the stream of a letter, or None. It is not masked.
+
+    Senders store the name in the message's metadata, from where it must have been annotated as `stream_name`, as
+    `get_letter` does. It is used only if it hashes to the letter's stream id.
+    """
+    name = getattr(letter, "stream_name", None)
+    return name if name and not as_uuid(name) and stream_uuid(name) == letter.own_stream_id else None
+
+
+def get_last_actor(letter: DeadLetter) -> str:
+    """Return who started the letter's current recovery or, failing that, who last changed it. Empty if nobody did."""
+    if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
+        return letter.occurrences.order_by("number").values_list("recovery_actor", flat=True).last() or ""
+    target = Q(group_id=letter.held_by_group) if letter.held_by_group else Q(dead_letter_id=letter.pk)
+    changes = OperatorAction.objects.filter(target, action__in=("triage", "edit", "restore")).order_by("at", "id")
+    return changes.values_list("actor", flat=True).last() or ""
+
+
+def get_records(letter: DeadLetter) -> LetterRecords:
+    """Load the related records for a letter's page, with one bounded query per kind."""
+    items = RecoveryItem.objects.filter(dead_letter_id=letter.pk).select_related("run").defer("run__scope")
+    groups = FailureGroup.objects.filter(
+        fingerprints__fingerprint=letter.error_fingerprint or "",
+        fingerprints__version=letter.error_fingerprint_version or 1,
+    )
+    return LetterRecords(
+        occurrences=get_occurrences(letter),
+        subjects=get_subjects(letter),
+        versions=get_versions(letter),
+        items=list(items.order_by("-run__created_at")[:MAX_RUNS]),
+        group=groups.first(),
+    )
+
+
+def get_occurrences(letter: DeadLetter) -> Sequence[Occurrence]:
+    """Return the letter's latest occurrences, newest first, without the letter's secrets in their errors."""
+    secrets = get_secrets(letter)
+    occurrences = list(letter.occurrences.defer("failure_detail").order_by("-number")[:MAX_OCCURRENCES])
+    for each in occurrences:
+        each.error_text = each.error_text and secrets.hide(each.error_text)
+        each.last_reported_error = each.last_reported_error and secrets.hide(each.last_reported_error)
+    return occurrences
+
+
+def get_notes(**target: object) -> Sequence[Note]:
+    """Return the latest notes on a `dead_letter`, a `group` or a `subject_key`, newest first."""
+    return list(Note.objects.filter(**target).order_by("-written_at", "-id")[:MAX_NOTES])
+
+
+def get_subjects(letter: DeadLetter) -> Sequence[DeadLetterSubject]:
+    """Return the letter's subjects in the order that the handler reported them."""
+    return list(letter.subjects.order_by("position")[:MAX_SUBJECTS])

@@ -1,0 +1,37 @@
+"""Find the letters that a letter's page links to: previous, next and similar."""
+
+from datetime import datetime
+from uuid import UUID
+
+from deadletters.base.filters import Cursor, LetterFilter
+from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.rows import LIST_FIELDS
+
+MAX_SIMILAR = 5
+SUBJECT_SCAN_LIMIT = 200
+"""Number of a subject's most recently created letters from which the similar ones are chosen."""
+
+
+def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> dict[str, UUID | None]:
+    """Return the IDs of the next "newer" and "older" letters in a list, if any. The letter need not be in it."""
+    querysets = listing.get_adjacent_querysets(filters, Cursor(at=letter.dead_lettered_at, id=letter.pk), now=now)
+    first, *others = (letters.values_list("dead_lettered_at", "pk")[:1] for letters in querysets)
+    sort_keys = list(first.union(*others, all=True))
+    own_key = (letter.dead_lettered_at, letter.pk)
+    _, newer = min((key for key in sort_keys if key > own_key), default=(None, None))
+    _, older = max((key for key in sort_keys if key < own_key), default=(None, None))
+    return {"newer": newer, "older": older}
+
+
+def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> dict[str, list[DeadLetter]]:
+    """Return the newest MAX_SIMILAR other letters with the "same_error", and as many with the "same_subject"."""
+    others = DeadLetter.objects.newest_first().exclude(pk=letter.pk).only(*LIST_FIELDS)
+    same_error = others.filter(
+        error_fingerprint=letter.error_fingerprint, error_fingerprint_version=letter.error_fingerprint_version
+    )
+    same_subject = others.none()
+    if subject is not None:
+        links = DeadLetterSubject.objects.filter(subject_key=subject.subject_key, type=subject.type, id=subject.id)
+        same_subject = others.filter(pk__in=links.order_by("-dead_letter").values("dead_letter")[:SUBJECT_SCAN_LIMIT])
+    return {"same_error": list(same_error[:MAX_SIMILAR]), "same_subject": list(same_subject[:MAX_SIMILAR])}

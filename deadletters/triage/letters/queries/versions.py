@@ -1,0 +1,62 @@
+"""Read a letter's current payload and its earlier versions. Nothing returned here is masked."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+from uuid import UUID
+
+from django.db.models import QuerySet, TextField
+from django.db.models.functions import Cast
+
+from deadletters.contents.payloads.letters import LETTER_PARAMETERS, LETTER_PAYLOAD, select_payload
+from deadletters.models import DeadLetter, DeadLetterPayload
+
+MAX_LISTED = 50
+PAYLOADS_PER_QUERY = 25
+
+
+def get_versions(letter: DeadLetter) -> Sequence[DeadLetterPayload]:
+    """Return the latest versions without their bodies, newest first. An unedited letter has none."""
+    if letter.edited_version is None:
+        return []
+    return list(letter.payloads.defer("envelope", "envelope_raw").order_by("-version")[:MAX_LISTED])
+
+
+def get_text(dead_letter_id: UUID, version: int | None = None) -> str:
+    """Return the current payload, or the given version, as text. Invalid UTF-8 is replaced.
+
+    Raises:
+        ObjectDoesNotExist: There is no such letter or version.
+    """
+    raw, text = _select(dead_letter_id, version).values_list("envelope_raw", Cast(LETTER_PAYLOAD, TextField())).get()
+    return (text or "") if raw is None else bytes(raw).decode("utf-8", "replace")
+
+
+def get_first_bytes(dead_letter_id: UUID, length: int, version: int | None = None) -> bytes:
+    """Return the start of the current payload or the given version, or raise `ObjectDoesNotExist`."""
+    return bytes(_select(dead_letter_id, version).values_list(select_payload(LETTER_PAYLOAD, length), flat=True).get())
+
+
+def get_parameters(dead_letter_id: UUID) -> str:
+    """Return the names with which every version of a payload must be masked, or raise `DeadLetter.DoesNotExist`."""
+    return str(DeadLetter.objects.values_list(LETTER_PARAMETERS, flat=True).get(pk=dead_letter_id))
+
+
+def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
+    """Yield each letter that exists with the start of its payload and `get_parameters`.
+
+    Only the letter's source and origin are loaded.
+    """
+    payload = select_payload(LETTER_PAYLOAD, length)
+    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(
+        payload=payload, parameters=LETTER_PARAMETERS
+    )
+    for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
+        batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
+        for letter in batch.order_by("dead_lettered_at"):
+            yield letter, bytes(letter.payload), letter.parameters
+
+
+def _select(dead_letter_id: UUID, version: int | None) -> QuerySet[Any]:
+    if version is None:
+        return DeadLetter.objects.filter(pk=dead_letter_id)
+    return DeadLetterPayload.objects.filter(dead_letter=dead_letter_id, version=version)

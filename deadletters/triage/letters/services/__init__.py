@@ -1,0 +1,29 @@
+"""Operator actions on dead letters, shared by the dashboard, the admin and the CLI.
+
+Each service checks the permission, makes the change and writes the audit entry in one transaction.
+"""
+
+from deadletters.triage.letters.services.bulk import BulkResult, bulk_triage
+from deadletters.triage.letters.services.changes import ChangeSet
+from deadletters.triage.letters.services.edit import edit_payload, restore_payload
+from deadletters.triage.letters.services.notes import MAX_NOTE, add_note, add_subject_note
+from deadletters.triage.letters.services.purge import purge_letters
+from deadletters.triage.letters.services.reveal import reveal_value
+from deadletters.triage.letters.services.triage import RecoverResponse, change_letter, choose_destination, recover
+
+__all__ = [
+    "MAX_NOTE",
+    "BulkResult",
+    "ChangeSet",
+    "RecoverResponse",
+    "add_note",
+    "add_subject_note",
+    "bulk_triage",
+    "change_letter",
+    "choose_destination",
+    "edit_payload",
+    "purge_letters",
+    "recover",
+    "restore_payload",
+    "reveal_value",
+]

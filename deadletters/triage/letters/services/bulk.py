@@ -1,0 +1,180 @@
+"""Apply one triage action to many letters."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from functools import partial, reduce
+from operator import or_
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize_selection
+from deadletters.base.exceptions import field_error
+from deadletters.base.filters.selection import Letters, Matching
+from deadletters.base.rights import get_allowed_sources
+from deadletters.common.text import make_storable
+from deadletters.connectors.remote.services import revoke_tokens
+from deadletters.lifecycle.transitions import Cancellation
+from deadletters.models import DeadLetter, Note
+from deadletters.triage.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, Action
+from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.services.changes import ChangeSet
+from deadletters.triage.letters.services.notes import clean_note, find_duplicates
+from deadletters.triage.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
+from queues.masking.text import mask_text
+
+MAX_LETTERS = 10_000
+BATCH_ROWS = 500
+"""Letters per transaction."""
+CONFIRM_ABOVE = 100
+"""For larger selections, the user confirms by typing the number of letters."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class BulkResult:
+    """The ids of the changed letters, the number skipped by reason (a label), and the time of the first audit entry."""
+
+    ids: Sequence[UUID] = ()
+    skipped: Mapping[str, int] = field(default_factory=dict)
+    started_at: datetime | None = None
+    cancellation: Cancellation = field(default_factory=Cancellation)
+
+    @property
+    def count(self) -> int:
+        return len(self.ids)
+
+
+def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
+    """Return True if an action on all open letters also covers those that a recovery has just taken from the list."""
+    return action.cancels_recovery and isinstance(scope, Matching) and scope.filters.status == "open"
+
+
+def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recovering: bool = False) -> Sequence[UUID]:
+    """Return the ids of the selected letters. Raise `ValidationError` if a filter matches more than MAX_LETTERS."""
+    if isinstance(scope, Letters):
+        return list(dict.fromkeys(scope.ids))
+    ids: list[UUID] = []
+    querysets = list(listing.select_for_action(scope.filters, now=now))
+    if with_recovering:
+        querysets += listing.select_for_action(replace(scope.filters, status="recovering"), now=now)
+    for letters in querysets:
+        ids += letters.order_by().values_list("pk", flat=True)[: MAX_LETTERS + 1 - len(ids)]
+    if len(ids) > MAX_LETTERS:
+        message = _("More than %(limit)s letters match. Narrow the filter.")
+        raise ValidationError(message % {"limit": f"{MAX_LETTERS:,}"}, code="too_many")
+    return ids
+
+
+def bulk_triage(
+    *,
+    user: Any,
+    ids: Iterable[UUID],
+    action: str,
+    changes: Mapping[str, Any] | None = None,
+    reason: str = "",
+    description: str,
+) -> BulkResult:
+    """Apply an action to letters, skipping those whose status does not allow it or whose source the user lacks.
+
+    Each batch is its own transaction. The audit log gets one entry for the request, and one for each changed letter.
+
+    Args:
+        user: Needs the action's permission.
+        ids: At most MAX_LETTERS ids.
+        action: One of `BULK_ACTIONS`.
+        changes: The values of the action's fields, or the `text` of a note.
+        reason: An optional comment for the audit log.
+        description: The selection as it was shown to the user, for the audit log.
+
+    Raises:
+        PermissionDenied: The user lacks the permission, or has it for none of the letters.
+        ValidationError: The action or a value is invalid, or there are too many ids.
+    """
+    rule = get_action(action, BULK_ACTIONS)
+    letter_ids = sorted(set(ids))
+    actor = authorize_selection(user, rule.permission, DeadLetter.objects.filter(pk__in=letter_ids))
+    sources = get_allowed_sources(user, rule.permission)
+    rule.check_reason(reason)
+    changes = changes or {}
+    note = clean_note(changes.get("text", "")) if action == "note" else ""
+    values = LetterTriageForm({name: changes.get(name) for name in rule.fields}, reason=reason).get_values()
+    values |= rule.get_values()
+    if len(letter_ids) > MAX_LETTERS:
+        raise field_error(
+            "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_LETTERS:,}"}, code="too_many"
+        )
+
+    changed_ids: list[UUID] = []
+    skipped = Counter[str]()
+    started_at = None
+    cancellation = Cancellation()
+    for start in range(0, len(letter_ids), BATCH_ROWS):
+        batch = letter_ids[start : start + BATCH_ROWS]
+        with transaction.atomic():
+            if start == 0:
+                request = {"action": action, "letters": len(letter_ids), "scope": mask_text(make_storable(description))}
+                started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
+            selected = DeadLetter.objects.filter(pk__in=batch)
+            left_out = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
+            letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.obstacle_columns))
+            allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
+            refused = find_refused_retries(allowed, values)
+            allowed = [letter for letter in allowed if letter.pk not in refused]
+            changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
+            cancellation |= reduce(or_, (change.cancellation for change in changed.values()), Cancellation())
+            if cancellation and start + BATCH_ROWS >= len(letter_ids):
+                log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
+        changed_ids.extend(changed)
+        skipped += Counter(filter(None, map(rule.get_obstacle, letters)))
+        skipped += Counter(
+            {_("with warnings"): len(refused), _("of sources that your permission does not cover"): left_out}
+        )
+        skipped += Counter({_("already up to date"): len(allowed) - len(changed)})
+        skipped += Counter({_("gone"): len(batch) - len(letters) - left_out})
+    return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at, cancellation=cancellation)
+
+
+def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> tuple[int, int]:
+    """Call `revoke_tokens`, and hold the source's unresolved letters, which the token's holder may have forged.
+
+    Returns:
+        The numbers of revoked tokens and of newly held letters.
+    """
+    log.authorize(user, get_action("hold", BULK_ACTIONS).permission, sources=[name])
+    revoked = revoke_tokens(user=user, name=name, token_id=token_id, reason=reason)
+    held = triage_unresolved(
+        user=user, action="hold", source=name, reason=reason or "A token of the source was revoked."
+    )
+    return revoked, held
+
+
+def triage_unresolved(
+    *, user: Any, action: str, source: str | None = None, changes: Mapping[str, Any] | None = None, reason: str = ""
+) -> int:
+    """Call `bulk_triage` for every unresolved letter, or for those of one source. Return the number changed."""
+    letters = DeadLetter.objects.filter(recovery_status__in=get_action("hold", BULK_ACTIONS).statuses)
+    if source:
+        letters = letters.filter(source_table=source)
+    ids, description = list(letters.newest_first().values_list("pk", flat=True)), f"source={source or '*'}"
+    triage = partial(bulk_triage, user=user, action=action, changes=changes, reason=reason, description=description)
+    return sum(triage(ids=ids[start : start + MAX_LETTERS]).count for start in range(0, len(ids), MAX_LETTERS))
+
+
+def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:
+    duplicates = set(find_duplicates(text, actor).filter(dead_letter__in=letters).values_list("dead_letter", flat=True))
+    notes = {
+        letter.pk: Note(dead_letter=letter, text=text, author=actor.name)
+        for letter in letters
+        if letter.pk not in duplicates
+    }
+    Note.objects.bulk_create(notes.values())
+    changes = {letter_id: ChangeSet(after={"note_id": note.pk}) for letter_id, note in notes.items()}
+    record_changes("note", changes, actor, reason)
+    return changes

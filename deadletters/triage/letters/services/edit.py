@@ -1,0 +1,313 @@
+"""Edit a letter's payload before recovery. Every version is kept, and version 1 is the original."""
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize, authorize_letter
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange, error_message, field_error
+from deadletters.base.labels import get_label
+from deadletters.client.messaging.messages import CELERY_FORMAT
+from deadletters.common import typed_json
+from deadletters.connectors.frameworks import aws, dramatiq
+from deadletters.connectors.registry import get_connectors
+from deadletters.contents.payloads import celery_tasks, editable_json
+from deadletters.contents.payloads.editable_json import DiffLine, Secret
+from deadletters.contents.payloads.letters import mask_letter
+from deadletters.contents.subjects import scan
+from deadletters.models import DeadLetter, DeadLetterPayload
+from deadletters.models.run_reasons import ItemReason
+from deadletters.triage.letters.actions import ACTIONS
+from deadletters.triage.letters.queries import versions
+from deadletters.triage.letters.queries.detail import get_letter
+from deadletters.triage.letters.services.changes import clean_reason
+from queues.conf import conf
+from queues.core.exceptions import InvalidMessage
+from queues.core.json_text import dump_json
+from queues.core.payloads import EncodedPayload, encode_bytes
+from queues.db import fetch_value
+from queues.models import Source
+
+MAX_VERSIONS = 100
+MAX_PAYLOAD_BYTES = 16 * 1024 * 1024
+
+EDIT = ACTIONS["edit"]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Draft:
+    """A payload prepared for editing.
+
+    Attributes:
+        row_version: The letter's version, to be submitted with the edit.
+        text: Indented JSON in which each secret is replaced by a numbered mask.
+        is_json: False if the payload is not JSON. `text` is then empty, and must be replaced entirely.
+        secrets: The original values by mask number. Never send these to the client.
+        parameters: The names of a task's positional arguments.
+        is_too_large: The payload was not loaded. As if it were not JSON, it must be replaced entirely.
+    """
+
+    row_version: int
+    text: str
+    is_json: bool
+    secrets: dict[int, Secret]
+    parameters: str
+    is_too_large: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class EditPreview:
+    """Masked diffs of an edit against the current and the original payload."""
+
+    from_current: Sequence[DiffLine]
+    from_original: Sequence[DiffLine]
+
+
+def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_BYTES, needs_text: bool = True) -> Draft:
+    """Return the current payload in editable form. Without `needs_text`, a larger payload gives an empty draft.
+
+    Raises:
+        PermissionDenied: The user may not edit payloads.
+        DeadLetter.DoesNotExist: There is no such letter.
+        ValidationError: The payload is larger than `max_bytes`, or is shown by a decoder.
+    """
+    authorize_letter(user, EDIT.permission, dead_letter_id)
+    # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
+    row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
+    parameters = versions.get_parameters(dead_letter_id)
+    is_too_large = False
+    try:
+        text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes, parameters)
+    except ValidationError:
+        if needs_text:
+            raise
+        text, secrets, is_json, is_too_large = "", {}, False, True
+    # Our own handlers accept only JSON, so their other payloads can be replaced. Another system expects its format.
+    if not is_json and (letter := get_letter(dead_letter_id)).origin and mask_letter(letter).payload.is_decoded:
+        raise field_error("payload", _("cannot be edited: it is not JSON, and is only shown decoded"), code="decoded")
+    return Draft(
+        row_version=row_version,
+        text=text,
+        is_json=is_json,
+        secrets=secrets,
+        parameters=parameters,
+        is_too_large=is_too_large,
+    )
+
+
+def preview(
+    *, dead_letter_id: UUID, text: str, user: Any, row_version: int, max_bytes: int = MAX_PAYLOAD_BYTES
+) -> EditPreview:
+    """Validate an edit and return its diffs without saving it. See `edit_payload` for errors."""
+    draft = get_draft(dead_letter_id=dead_letter_id, user=user, max_bytes=max_bytes)
+    if editable_json.has_too_many_values(text):
+        message = _("has more than %(limit)s values; edit it from the command line")
+        raise field_error("payload", message % {"limit": f"{editable_json.MAX_VALUES:,}"}, code="too_large")
+    value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
+    edited = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
+    try:
+        original = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)[0]
+    except DeadLetterPayload.DoesNotExist:
+        from_original = _diff_versions(draft.text, edited)
+    except ValidationError as error:
+        from_original = [DiffLine(kind="gap", text=error_message(error))]
+    else:
+        from_original = _diff_versions(original, edited)
+    return EditPreview(from_current=editable_json.diff_lines(draft.text, edited), from_original=from_original)
+
+
+@transaction.atomic
+def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version: int) -> int:
+    """Save a new payload and return its version number. The letter is then recovered under a new message id.
+
+    Args:
+        user: The acting user.
+        dead_letter_id: The letter to edit.
+        text: The new JSON. Numbered masks from the draft keep their original values.
+        reason: A required comment for the audit log.
+        row_version: `Draft.row_version`.
+
+    Raises:
+        PermissionDenied: The user may not edit payloads.
+        DeadLetter.DoesNotExist: There is no such letter.
+        ValidationError: The text or reason is invalid, or the letter cannot be edited.
+        StaleChange: The letter changed after the draft was loaded.
+    """
+    actor = authorize_letter(user, EDIT.permission, dead_letter_id)
+    reason = clean_reason(reason)
+    draft = get_draft(dead_letter_id=dead_letter_id, user=user, needs_text=False)
+    _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
+    return save_version(dead_letter_id, actor, reason, row_version, payload=payload)
+
+
+@transaction.atomic
+def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_version: int) -> int:
+    """Copy an earlier version, byte for byte, to a new version and return its number.
+
+    Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
+    """
+    actor = authorize_letter(user, EDIT.permission, dead_letter_id)
+    return save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
+
+
+def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
+    """Return the diff from `with_version` to `version`. Masked values are treated as equal.
+
+    Raises:
+        PermissionDenied: The user may not view letters.
+        DeadLetterPayload.DoesNotExist: A version does not exist.
+        ValidationError: A version is larger than `max_bytes`.
+    """
+    authorize(user, permissions.VIEW)
+    parameters = versions.get_parameters(dead_letter_id)
+    old, new = (_load_masked(dead_letter_id, number, max_bytes, parameters)[0] for number in (with_version, version))
+    return _diff_versions(old, new)
+
+
+def _diff_versions(old: str, new: str) -> Sequence[DiffLine]:
+    return editable_json.diff_lines(editable_json.strip_mask_numbers(old), editable_json.strip_mask_numbers(new))
+
+
+def get_edit_restriction(letter: DeadLetter) -> str:
+    """Return the reason why the payload cannot be edited, or "" if it can."""
+    try:
+        _check_editable(letter)
+    except ValidationError as error:
+        return error_message(error)
+    return ""
+
+
+def _check_editable(letter: DeadLetter) -> None:
+    """Raise `ValidationError` if the payload cannot be edited. Its code is an `ItemReason`."""
+    if letter.source_table == Source.PERSPECTIVE:
+        raise field_error("payload", _("cannot be edited: stored events are immutable"), code="immutable_event")
+    if letter.origin and letter.origin.get("is_read_only"):
+        problem = _("cannot be edited: its source can only recover the original message")
+        raise field_error("payload", problem, code="read_only_source")
+    if status := EDIT.get_blocking_status(letter):
+        problem = _("cannot be edited: the letter is %(status)s") % {"status": get_label(status)}
+        raise field_error("payload", problem, code=status)
+
+
+def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
+    """Raise `ValidationError` if an edit changes more of a Celery task or Dramatiq message than its arguments.
+
+    Check the masked texts first. Otherwise the result would confirm a correctly guessed secret.
+    """
+    if letter.origin is None:
+        return
+    metadata = typed_json.decode(json.loads(letter.metadata))
+    headers, properties = metadata["headers"], metadata["properties"]
+    connector = get_connectors().get(letter.source_table)  # It may have been removed from the settings.
+    is_for_celery = letter.is_celery_task or (connector is not None and connector.message_format == CELERY_FORMAT)
+    content_type = properties.get("content_type")
+    # A recovery of Lambda's record sends only the event in it, so the event must pass too.
+    for old, new in dict.fromkeys([(before, after), (aws.get_event(before), aws.get_event(after))]):
+        if not celery_tasks.is_allowed_edit(
+            old, new, headers=headers, content_type=content_type, is_for_celery=is_for_celery
+        ):
+            problem = _("is a Celery task, of which only JSON arguments can be edited")
+            raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
+        if not dramatiq.is_allowed_edit(old, new):
+            problem = _("is a Dramatiq message, of which only args and kwargs can be edited")
+            raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
+
+
+def _load_masked(
+    dead_letter_id: UUID, version: int | None, max_bytes: int, parameters: str
+) -> tuple[str, dict[int, Secret], bool]:
+    """Return a payload's masked text, its secrets by mask number, and whether it is JSON. If not, the text is empty."""
+    data = versions.get_first_bytes(dead_letter_id, max_bytes + 1, version)
+    if len(data) > max_bytes:
+        message = _("is too large; at most %(limit)s bytes can be edited or compared here")
+        raise field_error("payload", message % {"limit": f"{max_bytes:,}"}, code="too_large")
+    try:
+        document = editable_json.parse(data.decode())
+    except (UnicodeDecodeError, ValidationError):
+        return "", {}, False
+    value, secrets = editable_json.mask_secrets(document, parameters)
+    return editable_json.dump_indented(value), secrets, True
+
+
+def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
+    """Return the submitted JSON value, and the payload to store with its secrets restored."""
+    fields = ("source_table", "origin", "recovery_status", "row_version")
+    letter = DeadLetter.objects.only(*fields).get(pk=dead_letter_id)
+    _check_editable(letter)
+    if letter.row_version != row_version:
+        raise StaleChange
+
+    limits = conf().payload_limits()
+    value = editable_json.parse(text, limits.max_depth)
+    unmasked = dump_json(editable_json.restore_secrets(value, draft.secrets, draft.parameters))
+    # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
+    if draft.is_json and editable_json.dump_indented(value) == draft.text:
+        raise field_error("payload", _("is unchanged"), code="unchanged")
+    masked = draft.text
+    if draft.is_too_large:  # Refuse secrets outside a task's arguments. `save_version` compares with the original.
+        masked = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
+    check_task_edit(letter, masked, text)
+    try:
+        return value, encode_bytes(unmasked.encode(), limits=limits, keep_bytes=bool(draft.secrets))
+    except InvalidMessage as error:
+        raise field_error(
+            "payload", _("cannot be sent: %(error)s") % {"error": error}, code="invalid_message"
+        ) from error
+
+
+def save_version(
+    dead_letter_id: UUID,
+    actor: Actor,
+    reason: str,
+    row_version: int,
+    *,
+    payload: EncodedPayload | None = None,
+    restore: int | None = None,
+) -> int:
+    """Store and audit either a new `payload` or a copy of version `restore`. The caller checks the permission."""
+    letters = DeadLetter.objects.filter(pk=dead_letter_id)
+    fields = ("source_table", "origin", "recovery_status", "row_version", "edited_version", "envelope_bytes")
+    letter = letters.locked().only(*fields).get()
+    _check_editable(letter)
+    if letter.row_version != row_version:
+        raise StaleChange
+    latest = letter.edited_version or 1
+    if latest >= MAX_VERSIONS:
+        raise field_error("payload", _("has reached the maximum number of versions"), code="too_many_versions")
+    if restore is not None and not 1 <= restore <= latest:
+        raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
+
+    if letter.origin and restore != 1:
+        original = versions.get_text(dead_letter_id, 1 if letter.edited_version else None)
+        if payload:
+            check_task_edit(letter, original, payload.raw.decode() if payload.raw else payload.json)
+        else:
+            check_task_edit(letter, original, versions.get_text(dead_letter_id, restore))
+
+    content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
+    version = fetch_value(
+        "SELECT deadletters_save_payload(%s, %s::jsonb, %s, %s, %s, %s, %s)",
+        [dead_letter_id, *content, restore, actor.name, reason],
+    )
+    scan.apply_on_arrival([dead_letter_id])
+
+    after = {"version": version, "bytes": letters.values_list("envelope_bytes", flat=True).get()}
+    if restore is not None:
+        after["restored"] = restore
+    log.record(
+        actor=actor,
+        action="edit" if payload else "restore",
+        dead_letter_id=dead_letter_id,
+        before={"version": latest, "bytes": letter.envelope_bytes},
+        after=after,
+        reason=reason,
+    )
+    return int(version)

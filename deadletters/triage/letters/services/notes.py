@@ -1,0 +1,102 @@
+"""Notes on letters, groups and subjects."""
+
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models.functions import Now
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize_selection
+from deadletters.common.text import make_storable
+from deadletters.contents.subjects.queries import get_subject_key, select_subject_letters
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
+from deadletters.triage.letters.actions import ACTIONS
+
+MAX_NOTE = 4_000
+"""Maximum length of a note, in characters."""
+RESUBMIT_WINDOW = timedelta(minutes=2)
+"""A user who repeats their latest note within this time is assumed to have submitted the form twice."""
+
+
+@transaction.atomic
+def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_id: UUID | None = None) -> Note:
+    """Add a note to either a letter or a group. A repeated submission returns the existing note.
+
+    Raises:
+        PermissionDenied: The user may not triage the letter, or any letter of the group.
+        ObjectDoesNotExist: There is no such letter or group.
+        ValidationError: The text is blank or too long.
+    """
+    letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])
+    actor = authorize_selection(user, ACTIONS["note"].permission, letters)
+    text = clean_note(text)
+    # The lock makes the second of two concurrent submissions see the first.
+    if dead_letter_id and not group_id:
+        letter = DeadLetter.objects.select_for_update(no_key=True).only("recovery_status").get(pk=dead_letter_id)
+        ACTIONS["note"].check_status(letter)
+    elif group_id and not dead_letter_id:
+        FailureGroup.objects.select_for_update(no_key=True).only("pk").get(pk=group_id)
+    else:
+        raise TypeError("Pass exactly one of dead_letter_id and group_id.")
+
+    if duplicate := find_duplicates(text, actor).filter(dead_letter_id=dead_letter_id, group_id=group_id).first():
+        return duplicate
+    note = Note.objects.create(dead_letter_id=dead_letter_id, group_id=group_id, text=text, author=actor.name)
+    log.record(actor=actor, action="note", dead_letter_id=dead_letter_id, group_id=group_id, after={"note_id": note.pk})
+    return note
+
+
+@transaction.atomic
+def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any) -> Note:
+    """Add a note to a subject. A repeated submission returns the existing note.
+
+    Raises:
+        PermissionDenied: The user may not triage any letter of the subject.
+        ValidationError: The text is blank or too long, or the subject has no letters.
+    """
+    key = get_subject_key(subject_type, subject_id)
+    actor = authorize_selection(user, ACTIONS["note"].permission, select_subject_letters(key))
+    text = clean_note(text)
+    # The lock delays a purge of the subject's last letter until the note is visible to it. It also makes the second
+    # of two concurrent submissions see the first.
+    links = DeadLetterSubject.objects.filter(subject_key=key).order_by("dead_letter_id")
+    if links.select_for_update().only("subject_key").first() is None:
+        raise ValidationError(_("This subject has no dead letters, so it cannot have notes."), code="no_letters")
+
+    if duplicate := find_duplicates(text, actor).filter(subject_key=key).first():
+        return duplicate
+    note = Note.objects.create(subject_key=key, text=text, author=actor.name)
+    # The entry outlives a purge of the subject's letters, so it does not name the subject.
+    log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
+    return note
+
+
+def select_group_letters(group_id: UUID) -> QuerySet[DeadLetter]:
+    """Return the letters of a group. A user who may triage any of them may add a note to the group."""
+    fingerprints = GroupFingerprint.objects.filter(group=group_id)
+    return DeadLetter.objects.filter(error_fingerprint__in=fingerprints.values("fingerprint"))
+
+
+def clean_note(text: str) -> str:
+    """Normalise a note for storage. Raise `ValidationError` if it is blank or too long."""
+    text = make_storable(text.replace("\r\n", "\n").strip())
+    if not text:
+        raise ValidationError(_("A note needs some text."), code="required")
+    if len(text) > MAX_NOTE:
+        message = _("A note can have at most %(limit)s characters; this one has %(length)s.")
+        raise ValidationError(message % {"limit": f"{MAX_NOTE:,}", "length": f"{len(text):,}"}, code="max_length")
+    return text
+
+
+def find_duplicates(text: str, actor: Actor) -> QuerySet[Note]:
+    """Return recent notes with this text that are still the actor's latest on their target."""
+    same_target = (
+        Q(dead_letter=OuterRef("dead_letter")) | Q(group=OuterRef("group")) | Q(subject_key=OuterRef("subject_key"))
+    )
+    later = Note.objects.filter(same_target, author=actor.name, pk__gt=OuterRef("pk"))
+    return Note.objects.filter(~Exists(later), author=actor.name, text=text, written_at__gt=Now() - RESUBMIT_WINDOW)

@@ -1,0 +1,228 @@
+"""Delete closed letters after their retention period, optionally archiving them first, and restore archives.
+
+An archive is a gzip-compressed JSON Lines file. Each line has one letter, as `{"version": 2, table name: [rows]}`,
+including its unmasked payload. PostgreSQL writes and parses the lines, so numbers and bytes are preserved exactly.
+"""
+
+import gzip
+import json
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import timedelta
+from itertools import accumulate
+from typing import IO, Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.core.files.base import ContentFile
+from django.core.files.storage import storages
+from django.db import DataError, IntegrityError, OperationalError, connection, transaction
+from django.db.models import BooleanField, Exists, F, OuterRef, Q, QuerySet
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Greatest
+from uuid_utils.compat import uuid7
+
+from deadletters import legacy_facts, legacy_holds, legacy_warnings
+from deadletters.audit import log
+from deadletters.base import permissions
+from deadletters.base.filters import STATUSES
+from deadletters.base.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
+from deadletters.conf import conf
+from deadletters.connectors.importing.stored_tasks import read_stored_tasks
+from deadletters.contents.subjects import erased, scan
+from deadletters.contents.subjects.finding import find_subjects
+from deadletters.contents.subjects.holds import IS_LEGALLY_HELD, purge_unless_held
+from deadletters.contents.subjects.rules import load_rules
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterPayload,
+    DeadLetterSubject,
+    Disposition,
+    Note,
+    Occurrence,
+    OperatorAction,
+    RecoveryStatus,
+    RecoveryToken,
+)
+from queues.db import fetch_all
+from queues.store.controls import database_now
+
+ACTOR = log.Actor(name="retention")
+BATCH_SIZE = 500
+BATCH_BYTES = 16 * 1024 * 1024
+"""A batch ends once its payloads exceed this size, because its archive is built in memory."""
+
+ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence, RecoveryToken, Note)
+ARCHIVE_VERSION = 2
+"""The version of the format. A new column needs no new version if it is nullable or has a default."""
+
+_READ_VERSION_SQL = """
+SELECT coalesce((line ->> 'version')::integer, 1), line #> '{wh_dead_letters,0}' ? 'source_reason'
+  FROM (SELECT %s::jsonb AS line) archive
+"""
+
+_IS_GROUP_HELD = RawSQL(
+    "(SELECT holding_group FROM deadletters_get_restriction(wh_dead_letters.dead_letter_id, now())) IS NOT NULL",
+    [],
+    output_field=BooleanField(),
+)
+# “Reopen and hold” sets a hold that lasts only until the next recovery, unlike one that a person sets later.
+_IS_HELD_BY_REOPENING = Q(
+    Q(decided_at=None) | Q(decided_at__lt=F("reopened_at")), reopened_at__isnull=False, held_by_group=None
+)
+
+
+def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
+    """Return the letters that retention may delete, by the status names in RETENTION_DAYS.
+
+    The period starts when a letter was closed, or when it was restored from an archive, on the database clock.
+    """
+    now = database_now()
+    expired = {}
+    for status, days in conf().retention_days.items():
+        cutoff = now - timedelta(days=days)
+        restored = OperatorAction.objects.filter(dead_letter_id=OuterRef("pk"), action="unarchive", at__gte=cutoff)
+        expired[status] = (
+            DeadLetter.objects.alias(
+                closed_at=Greatest("dead_lettered_at", "recovered_at", "redelivered_at", "given_up_at")
+            )
+            .filter(recovery_status=STATUSES[status], dead_lettered_at__lt=cutoff, closed_at__lt=cutoff)
+            .filter(~Q(operator_disposition=Disposition.HOLD_INDEFINITELY) | _IS_HELD_BY_REOPENING)
+            .exclude(Exists(restored))
+            .exclude(IS_LEGALLY_HELD)
+        )
+        if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
+            # A policy may have given up a letter just before its group was held.
+            expired[status] = expired[status].exclude(_IS_GROUP_HELD)
+    return expired
+
+
+def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tuple[str, int]]:
+    """Delete expired letters, oldest first, and yield the status and size of each batch after it commits.
+
+    The statuses take turns, and no batch starts after `seconds`. If an archive cannot be saved, the storage's error is
+    raised and the batch is not deleted.
+    """
+    deadline = time.monotonic() + seconds
+    expired = get_expired_letters()
+    pending = dict(expired)
+    while pending and time.monotonic() < deadline:
+        status = next(iter(pending))
+        letters = pending.pop(status)
+        oldest = letters.order_by("dead_lettered_at", "pk")
+        rows = list(oldest.values_list("dead_lettered_at", "pk", "envelope_bytes", named=True)[:BATCH_SIZE])
+        if not rows:
+            continue
+        bytes_before = accumulate((row.envelope_bytes or 0 for row in rows[:-1]), initial=0)
+        rows = [row for row, total in zip(rows, bytes_before, strict=True) if total < BATCH_BYTES]
+        last = rows[-1]
+        with transaction.atomic():
+            batch = oldest.filter(pk__in=[row.pk for row in rows], dead_lettered_at__lte=last.dead_lettered_at)
+            letter_ids = list(batch.select_for_update(skip_locked=True).values_list("pk", flat=True))
+            count = _archive_and_delete(letter_ids, status, actor) if letter_ids else 0
+        is_later = Q(dead_lettered_at__gt=last.dead_lettered_at) | Q(pk__gt=last.pk)
+        pending[status] = expired[status].filter(is_later, dead_lettered_at__gte=last.dead_lettered_at)
+        yield status, count
+
+
+def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Actor) -> int:
+    """Delete locked letters. The archive is saved before the commit, so a crash can only duplicate it."""
+    alias = conf().retention_storage
+    sql = "SELECT * FROM deadletters_archive_letters(%s, %s)"
+    lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])} if alias else {}
+    costs = {pk: estimate_cost(line) for pk, line in lines.items()}
+    letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]  # The others could not be restored.
+    deleted = [letter_id for letter_id, outcome in purge_unless_held(letter_ids).items() if outcome == "purged"]
+    if not deleted:
+        return 0
+    details: dict[str, Any] = {"status": status, "letters": len(deleted)}
+    if alias:
+        text = b"".join(lines[letter_id] for letter_id in deleted)
+        content = gzip.compress(text, compresslevel=6)
+        if max(costs[letter_id] for letter_id in deleted) > get_cost_limit(len(content)):
+            content = gzip.compress(text, compresslevel=0)  # Otherwise it would be refused as a decompression bomb.
+        name = f"deadletters/{database_now():%Y/%m/%d}/{status}-{uuid7()}.jsonl.gz"
+        details["archive"] = storages[alias].save(name, ContentFile(content))
+    log.record(actor=actor, action="retention", after=details)
+    return len(deleted)
+
+
+@transaction.atomic
+def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[str]:
+    """Restore the letters of an archive, with their history. Letters whose message already has a letter are skipped.
+
+    Returns:
+        The numbers of letters under the keys "restored" and "skipped", and under "erased" if any were left out because
+        their subject has been erased.
+
+    Raises:
+        PermissionDenied: The user may not purge, which is also the permission to undo a deletion.
+        ValidationError: The file is not an archive, its format is unsupported, or the key of an erasure is missing.
+            Nothing is restored.
+    """
+    actor = log.authorize(user, permissions.PURGE)
+    counts = Counter(restored=0, skipped=0)
+    erased.lock_erasures(is_shared=True)
+    rules, rules_version = load_rules()
+    try:
+        for _number, content in read_lines(file):
+            line = content.decode()
+            ((version, has_facts),) = fetch_all(_READ_VERSION_SQL, [line])
+            if version < ARCHIVE_VERSION:
+                message = (
+                    "The file is not an archive, or is older than Deadletters 0.1.0. Nothing was restored. Restore an"
+                    " older archive with commit 10e71619, and let its retention archive the letters again."
+                )
+                raise ValidationError(message, code="invalid_archive")
+            if version > ARCHIVE_VERSION:
+                message = f"The archive has the newer format version {version}. Upgrade Deadletters to restore it."
+                raise ValidationError(message, code="unknown_archive_version")
+            defaults = json.dumps(_get_defaults(), default=str)
+            with transaction.atomic():
+                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
+                if letter_id and _was_erased(letter_id):
+                    transaction.set_rollback(True)
+                    counts["erased"] += 1
+                    continue
+            if letter_id and not has_facts:
+                legacy_facts.complete_letters(connection, letter_id)
+            if letter_id:
+                legacy_warnings.convert_letters(connection, letter_id)
+                read_stored_tasks(connection, letter_id)
+                legacy_holds.convert_letters(connection, [letter_id])
+                scan.save_findings(find_subjects([letter_id], rules), rules_version)
+                log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
+            counts["restored" if letter_id else "skipped"] += 1
+    except UnreadableFile as error:
+        raise ValidationError(f"Nothing was restored. {error}", code="invalid_archive") from error
+    except (UnicodeError, DataError, IntegrityError, OperationalError) as error:
+        if isinstance(error, OperationalError) and not str(getattr(error.__cause__, "sqlstate", "")).startswith("54"):
+            raise  # Class 54 is that of PostgreSQL's limits, such as the depth of JSON.
+        message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
+        raise ValidationError(message, code="invalid_archive") from error
+    return counts
+
+
+def _was_erased(letter_id: UUID) -> bool:
+    erasure = erased.find_erased_letters([letter_id]).get(letter_id)
+    if erasure and not erased.is_verifiable(erasure):
+        message = (
+            f"The archive may contain a subject that was erased on {erasure.started_at:%Y-%m-%d}, and the key of that"
+            f" erasure ({erasure.key_id}) is no longer in the settings. Add the SECRET_KEY or erasure key of that time"
+            " to ERASURE_KEYS. Nothing was restored."
+        )
+        raise ValidationError(message, code="missing_erasure_key")
+    return erasure is not None
+
+
+def _get_defaults() -> dict[str, dict[str, Any]]:
+    """Return the values that Django, rather than the database, gives to a new row, by table and column."""
+    return {
+        model._meta.db_table: {
+            str(field.column): field.pre_save(model(), add=True)
+            for field in model._meta.concrete_fields
+            if (field.has_default() or field.blank) and not (field.has_db_default() or field.primary_key)
+        }
+        for model in ARCHIVED_MODELS
+    }

@@ -1,0 +1,342 @@
+"""Recover or triage a single letter."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.db.models import F, OuterRef, Q, Subquery
+from django.db.models.functions import Coalesce, Now
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize_letter
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange, field_error
+from deadletters.base.wakeups import wake_scheduler
+from deadletters.client.messaging.messages import SIGNATURE_CHANGED
+from deadletters.connectors import destinations
+from deadletters.connectors.refusals import release_rerouted
+from deadletters.lifecycle import transitions
+from deadletters.lifecycle.policies.decisions import apply_policies
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, Event, get_statuses
+from deadletters.lifecycle.transitions import RecoverResult
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.triage.letters.actions import (
+    ACTIONS,
+    TRIAGE_ACTIONS,
+    TRIAGE_COLUMNS,
+    Action,
+    cancels_recovery,
+    get_differences,
+)
+from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.reopening import mark_done_before
+from deadletters.triage.letters.services.changes import ChangeSet
+from queues import wakeups
+from queues.db import fetch_all
+from queues.masking.text import mask_text
+from queues.models import Source
+
+_ACTION_BY_DISPOSITION: Mapping[object, str] = {
+    action.values["operator_disposition"]: name
+    for name, action in reversed(TRIAGE_ACTIONS.items())
+    if "operator_disposition" in action.values
+}
+"""The first action in the table that sets each disposition."""
+_EVENT_BY_STATUS = {OPEN: Event.RELEASE, HELD: Event.HOLD, GIVEN_UP: Event.GIVE_UP}
+_REOPENABLE = get_statuses(Event.REOPEN)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoverResponse:
+    """The result of a recovery request. After a conflict, `by` and `at` identify the latest recovery, if any.
+
+    `warnings` are the masked warnings that the user has yet to acknowledge.
+    """
+
+    result: RecoverResult
+    by: str = ""
+    at: datetime | None = None
+    warnings: Sequence[str] = ()
+
+    @property
+    def is_sent(self) -> bool:
+        return self.result is RecoverResult.SENT
+
+
+@transaction.atomic
+def recover(
+    *,
+    dead_letter_id: UUID,
+    user: Any,
+    reason: str = "",
+    row_version: int | None = None,
+    destination: str = "",
+    ignore_eta: bool = False,
+    acknowledge_warnings: bool = False,
+    by_name: bool = False,
+    by_position: bool = False,
+) -> RecoverResponse:
+    """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
+
+    Args:
+        dead_letter_id: The letter to recover.
+        user: The acting user.
+        reason: An optional comment for the audit log.
+        row_version: The version of the letter that the user saw.
+        destination: First choose this queue. See `choose_destination`.
+        ignore_eta: Send a task now that is scheduled for later, even if its recovery is already waiting for that time.
+        acknowledge_warnings: The user has read the letter's warnings. Without it, only notices let it be sent.
+        by_name: Let the worker move arguments, so that they keep their stored names.
+        by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
+
+    Raises:
+        PermissionDenied: The user may not recover letters.
+        DeadLetter.DoesNotExist: There is no such letter.
+        StaleChange: The letter no longer has `row_version`, or that version had another destination.
+        ValidationError: No worker's refusal offers the choice of `by_name` or `by_position`.
+    """
+    action = ACTIONS["recover"]
+    actor = authorize_letter(user, action.permission, dead_letter_id)
+    letter = _lock_letter(dead_letter_id, row_version)
+    blocking_status = action.get_blocking_status(letter)
+    if not blocking_status:
+        _check_call_choice(letter, by_name=by_name, by_position=by_position)
+    if destination and not blocking_status:
+        choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
+        letter = _lock_letter(letter.pk, None)
+    elif letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
+        letter = _lock_letter(letter.pk, row_version if letter.destination else None)
+    warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
+    if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
+        result = RecoverResult.HAS_WARNINGS
+    elif not blocking_status and transitions.is_call_in_run(letter.pk):
+        result = RecoverResult.SAME_CALL_RUNNING
+    else:
+        result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
+    after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}
+    if (by_name or by_position) and result is RecoverResult.SENT:
+        choice = {"by_name" if by_name else "by_position": True}
+        letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
+        after.update(choice)
+    is_queued = result is RecoverResult.SENT or (result is RecoverResult.RECOVERING and not destination)
+    if ignore_eta and is_queued and transitions.ignore_etas([letter.pk]):
+        result = RecoverResult.SENT
+        after |= {"outcome": str(result), "ignore_eta": True}
+    log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
+    if result is RecoverResult.HAS_WARNINGS:
+        return RecoverResponse(result=result, warnings=warnings)
+    if result is not RecoverResult.SENT:
+        recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")
+        by, at = recoveries.values_list("recovery_actor", "recovery_sent_at").last() or ("", None)
+        return RecoverResponse(result=result, by=by or "", at=at)
+    # Imported letters are redelivered through the outbox, and broker letters through the inbox.
+    source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
+    wakeups.wake(Source.INBOX if source == Source.BROKER else source)
+    return RecoverResponse(result=result)
+
+
+def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) -> None:
+    if by_name and by_position:
+        raise field_error("by_name", _("cannot be combined with a recovery by position"))
+    if by_name and not letter.fits_by_name:
+        raise field_error("by_name", _("applies only after a worker has refused arguments that would fit by name"))
+    if by_position and letter.refusal_code != SIGNATURE_CHANGED:
+        raise field_error("by_position", _("applies only after a worker has refused the task's arguments"))
+
+
+@transaction.atomic
+def choose_destination(
+    *, dead_letter_id: UUID, user: Any, destination: str, reason: str = "", row_version: int | None = None
+) -> None:
+    """Make the recoveries of an imported letter go to one of its source's known queues, or remove the choice with "".
+
+    Raises:
+        PermissionDenied: The user may not edit the letter.
+        ValidationError: The queue is unknown, or the letter cannot be edited or sent.
+        StaleChange: The letter no longer has `row_version`.
+    """
+    actor = authorize_letter(user, ACTIONS["edit"].permission, dead_letter_id)
+    letter = _lock_letter(dead_letter_id, row_version)
+    replace(ACTIONS["edit"], label=_("Choose destination")).check_status(letter)
+    if destination:
+        if not letter.is_routable:
+            raise field_error("destination", _("cannot be chosen for this letter"))
+        destinations.check_choice([letter.source_table], destination)
+    before = {"destination": letter.destination}
+    destinations.decide(letter, destination)
+    letter.row_version += 1
+    letter.save(update_fields=destinations.COLUMNS)
+    apply_policies([letter.pk])
+    action, after = "choose_destination" if destination else "reset_destination", {"destination": letter.destination}
+    log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
+    if letter.destination and after != before:
+        release_rerouted([letter.pk], actor)
+
+
+@transaction.atomic
+def change_letter(
+    *,
+    dead_letter_id: UUID,
+    user: Any,
+    action: str = "",
+    changes: Mapping[str, object] | None = None,
+    reason: str = "",
+    row_version: int | None = None,
+) -> ChangeSet:
+    """Apply triage actions to a letter. Nothing is written or audited if no value differs.
+
+    Args:
+        dead_letter_id: The letter to change.
+        user: Needs the permission of each action that `action` and `changes` involve.
+        action: One of `TRIAGE_ACTIONS`.
+        changes: Values for `LetterTriageForm`. Each involves the action that has that field. In place of `action`, it
+            can hold an `operator_disposition`, which stands for the action that sets it.
+        reason: An optional comment for the audit log.
+        row_version: The version of the letter that the user saw.
+
+    Raises:
+        PermissionDenied: The user lacks a permission.
+        DeadLetter.DoesNotExist: There is no such letter.
+        ValidationError: A value is invalid, or the letter's status does not allow an action ("wrong_status"), or
+            its warnings prevent a retry ("has_warnings").
+        StaleChange: The letter no longer has `row_version`.
+    """
+    entered = dict(changes or {})
+    disposition = entered.pop("operator_disposition", None)
+    if disposition is not None:
+        if action or disposition not in _ACTION_BY_DISPOSITION:
+            raise field_error("operator_disposition", _("is invalid, or was given together with an action"))
+        action = _ACTION_BY_DISPOSITION[disposition]
+    requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
+    for name in entered.keys() - (requested[action].fields if action else ()):
+        setter = next((each for each in TRIAGE_ACTIONS.values() if name in each.fields and not each.values), None)
+        if setter is None:
+            raise field_error(name, _("cannot be changed"), code="read_only")
+        requested[setter.name] = setter
+    for permission in [each.permission for each in requested.values()] or [permissions.TRIAGE]:
+        actor = authorize_letter(user, permission, dead_letter_id)
+
+    letter = _lock_letter(dead_letter_id, row_version)
+    if disposition == Disposition.NONE and ACTIONS["reopen"].applies_to(letter):
+        authorize_letter(user, ACTIONS["reopen"].permission, dead_letter_id)
+        requested[action] = ACTIONS["reopen"]
+    values = LetterTriageForm(entered, instance=letter, reason=reason).get_values()
+    for each in requested.values():
+        each.check_status(letter)
+        each.check_reason(reason)
+        values |= each.get_values()
+    if find_refused_retries([letter], values):
+        message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
+        text = " ".join([message, *map(mask_text, letter.get_warnings())])
+        raise ValidationError({"action": ValidationError(text, code="has_warnings")})
+    return save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
+
+
+def get_action(name: str, choices: Mapping[str, Action]) -> Action:
+    """Return an action by name. Raises `ValidationError` if it is not among the choices."""
+    if name not in choices:
+        raise field_error("action", _("must be one of %(choices)s") % {"choices": ", ".join(choices)})
+    return choices[name]
+
+
+def find_refused_retries(letters: Sequence[DeadLetter], values: Mapping[str, Any]) -> set[UUID]:
+    """Return the ids of the letters for which `values` would request a retry that their warnings prevent."""
+    if values.get("operator_disposition") != Disposition.RETRY_NOW:
+        return set()
+    sql = "SELECT id FROM unnest(%s::uuid[]) AS id WHERE deadletters_get_warning_restriction(id) IS NOT NULL"
+    return {letter_id for (letter_id,) in fetch_all(sql, [[letter.pk for letter in letters]])}
+
+
+def save_values(
+    letters: Sequence[DeadLetter], values: Mapping[str, Any], actor: Actor, reason: str
+) -> dict[UUID, ChangeSet]:
+    """Write and audit validated values, and return the changes by the id of each letter that changed.
+
+    The caller checks the permission and the statuses, and locks the letters.
+    """
+    changes = {}
+    ids_by_columns = defaultdict(list)
+    for letter in letters:
+        if differences := get_differences(letter, values):
+            changes[letter.pk] = ChangeSet.compare(letter, differences)
+            is_reopened = "recovery_status" in differences and letter.recovery_status in _REOPENABLE
+            ids_by_columns[tuple(differences), is_reopened, differences.get("recovery_status")].append(letter.pk)
+
+    for (columns, is_reopened, _status), ids in ids_by_columns.items():
+        updates = {name: changes[ids[0]].after[name] for name in columns}
+        if updates.keys() & {"operator_disposition", "recovery_status"}:
+            updates |= _get_decision_columns(values, is_reopened=is_reopened)
+        if "recovery_status" not in updates:
+            updates.pop("last_event", None)  # A recovery stays cancelled.
+        if is_reopened:
+            _copy_group_holds(ids)
+            mark_done_before(ids)
+        DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
+        if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
+            transitions.unblock_streams(ids)
+    apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
+    changes |= _cancel_recoveries(letters, changes) if cancels_recovery(values) else {}
+    if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
+        wake_scheduler()
+    record_changes("triage", changes, actor, reason)
+    return changes
+
+
+def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, ChangeSet]) -> dict[UUID, ChangeSet]:
+    """Cancel the recoveries of locked letters, and return the changes of those letters with the result added."""
+    ids = [letter.pk for letter in letters if letter.recovery_status == RecoveryStatus.RECOVERING]
+    cancellation = transitions.cancel_recoveries(DeadLetter.objects.filter(pk__in=ids))
+    return {pk: replace(changes.get(pk, ChangeSet()), cancellation=cancellation.for_letter(pk)) for pk in ids}
+
+
+def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> dict[str, Any]:
+    """Return the columns that change together with a letter's status or disposition."""
+    disposition = values.get("operator_disposition")
+    # `apply_policies` schedules any other open letter.
+    columns: dict[str, Any] = {"next_recovery_at": Now() if disposition == Disposition.RETRY_NOW else None}
+    if disposition == Disposition.NONE:
+        columns["decided_at"] = Now()
+    if "recovery_status" in values:
+        columns["last_event"] = Event.REOPEN if is_reopened else _EVENT_BY_STATUS[values["recovery_status"]]
+    if is_reopened:
+        columns["recovered_at"] = None
+    if not is_reopened or disposition == Disposition.HOLD_INDEFINITELY:
+        columns["held_by_group"] = None  # The decision replaces a hold from the letter's group.
+    return columns
+
+
+def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, reason: str) -> None:
+    """Write one audit entry for each changed letter."""
+    entries = []
+    for letter_id, change in changes.items():
+        before, after = change.as_json()
+        after |= change.cancellation.as_json()
+        entries.append({"dead_letter_id": letter_id, "before": before or None, "after": after})
+    log.record_many(entries, actor=actor, action=code, reason=reason)
+
+
+def _copy_group_holds(ids: Sequence[UUID]) -> None:
+    """Attach letters to the hold of their group, if any. Otherwise their `decided_at` would count as a release."""
+    held_groups = FailureGroup.objects.filter(
+        Q(held_sources=None) | Q(held_sources__contains=[OuterRef("source_table")]),
+        held_at__isnull=False,
+        fingerprints__fingerprint=OuterRef("error_fingerprint"),
+        fingerprints__version=OuterRef("error_fingerprint_version"),
+    )
+    letters = DeadLetter.objects.filter(pk__in=ids)
+    letters = letters.exclude(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
+    letters.update(held_by_group=Coalesce(Subquery(held_groups.values("pk")), "held_by_group"))
+
+
+def _lock_letter(dead_letter_id: UUID, row_version: int | None) -> DeadLetter:
+    columns = ("row_version", "source_table", "origin", "destination", *TRIAGE_COLUMNS)
+    letter = DeadLetter.objects.locked().only(*columns).get(pk=dead_letter_id)
+    if row_version not in (None, letter.row_version):
+        raise StaleChange
+    return letter

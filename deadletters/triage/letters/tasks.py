@@ -1,0 +1,217 @@
+"""Describe the masked view of a letter as a task: its call, and its place in a Celery workflow.
+
+The fields are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import groupby, islice
+from typing import Any
+
+from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, is_task
+from deadletters.common.calls import Argument, get_linked_parameters, read_arguments
+from deadletters.common.text import escape_controls
+from deadletters.contents.payloads.letters import MaskedLetter
+from queues.core.json_text import dump_json
+from queues.masking.text import mask_and_truncate, mask_text
+
+MAX_ARGUMENTS = 50
+MAX_VALUE_LENGTH = 200
+MAX_LINE_LENGTH = 80
+MAX_LINKED_TASKS = 20
+
+_KOMBU_TYPES = {"datetime": "datetime", "date": "date", "time": "time", "decimal": "Decimal", "uuid": "UUID"}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Task:
+    """What the letter's page shows about a task. All of it is masked.
+
+    Attributes:
+        name: The task's name.
+        arguments: The name, or "", and the shortened value of each argument.
+        fields: Celery's fields, from the headers and the body of either protocol. Empty for any other task.
+        queue: The queue of a django.tasks task, or "".
+        has_more: Some or all of the arguments cannot be shown.
+        is_workflow_sent: Celery has continued the workflow, so a recovery skips it.
+    """
+
+    name: str
+    arguments: list[tuple[str, str]]
+    fields: dict[str, Any]
+    queue: str
+    has_more: bool
+    is_workflow_sent: bool
+
+    @property
+    def has_unnamed(self) -> bool:
+        return any(not name for name, _value in self.arguments)
+
+    @property
+    def parts(self) -> list[str]:
+        """A text such as `order_id=42` for each argument."""
+        return [f"{name}={value}" if name else value for name, value in self.arguments] + ["…"] * self.has_more
+
+    @property
+    def call(self) -> str:
+        return f"{self.name}({', '.join(self.parts)})"
+
+    @property
+    def wrapped_call(self) -> str:
+        """The call, with one argument on each line if it is long."""
+        if not self.arguments or len(self.call) <= MAX_LINE_LENGTH:
+            return self.call
+        return f"{self.name}(\n" + "".join(f"    {part},\n" for part in self.parts) + ")"
+
+    @property
+    def retries(self) -> int:
+        """How often the task had been retried when its message was sent."""
+        return _read_count(self.fields.get("retries")) or 0
+
+    @property
+    def workflow(self) -> dict[str, Any]:
+        """The IDs of the tasks before this one, and the names of those after it. Empty for a task on its own."""
+        fields = self.fields
+        chain = fields.get("chain")
+        ids = {key: value for key, value in fields.items() if isinstance(value, str)}
+        index = _read_count(fields.get("group_index"))
+        values = {
+            "parent_id": ids.get("parent_id"),
+            "root_id": ids.get("root_id") != ids.get("id") and ids.get("root_id"),
+            "group_id": ids.get("group") or ids.get("taskset"),
+            "group_position": index is not None and index + 1,
+            "chain": _name_tasks(chain[::-1] if isinstance(chain, list) else None),  # Celery pops the next task.
+            **{key: _name_tasks(fields.get(key)) for key in ("chord", "callbacks", "errbacks")},
+        }
+        return {key: value for key, value in values.items() if value}
+
+
+def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
+    """Return the task in a letter, or None if its message is not a task."""
+    payload = contents.payload.value
+    if isinstance(payload, dict) and "task" in contents.headers:  # A mixture of both protocols.
+        payload = {"args": [], **payload, "task": message_type}
+    arguments = read_arguments(payload, contents.parameters)
+    fields = {}
+    if is_task(contents.headers):
+        body_fields: dict[Any, Any] = {}
+        if isinstance(payload, list) and len(payload) == 3 and isinstance(payload[2], dict):
+            body_fields = payload[2]  # The canvas
+        elif isinstance(payload, dict):
+            body_fields = payload
+        fields = {**body_fields, **contents.headers}
+    elif isinstance(payload, dict) and arguments is not None:
+        fields = payload if is_task(payload) else {}
+    elif not contents.parameters:
+        return None
+
+    return Task(
+        name=_shorten(mask_and_truncate(message_type, MAX_VALUE_LENGTH)),
+        arguments=_format_arguments(arguments),
+        has_more=arguments is None or len(arguments) > MAX_ARGUMENTS,
+        fields=fields,
+        is_workflow_sent=contents.headers.get(WORKFLOW_SENT_HEADER, "") == fields.get("id"),
+        queue=str(contents.headers.get("task-queue", "")),
+    )
+
+
+@dataclass(frozen=True)
+class CallChoice:
+    """Both readings of a call whose task has other parameters now, masked under the old names and the new."""
+
+    by_name: str
+    by_position: str
+    fits_by_name: bool
+
+
+def describe_choices(
+    message_type: str, contents: MaskedLetter, new_parameters: str, *, fits_by_name: bool
+) -> list[CallChoice]:
+    """Return a choice for a letter's task and its later steps, where a worker has reported other parameters."""
+    old, new = (
+        get_linked_parameters(text) | {message_type: text.partition(";")[0]}
+        for text in (contents.parameters, new_parameters)
+    )
+    calls = [(message_type, contents.payload.value), *_iter_steps(contents.payload.value)]
+    changed = ((name, call) for name, call in calls if name in old and name in new and old[name] != new[name])
+    choices = []
+    for name, call in islice(changed, MAX_LINKED_TASKS):
+        by_name, by_position = (contents.secrets.hide(_format_call(name, call, names[name])) for names in (old, new))
+        choices.append(CallChoice(by_name or "", by_position or "", fits_by_name))
+    return list(dict.fromkeys(choices))
+
+
+def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the call of each signature in a payload, except error callbacks. A map has its first row."""
+    match value:
+        case {"task": {"task": str(name)}, "it": [row, *_]}:
+            yield name, [row if isinstance(row, list) else [row], {}]
+            return
+        case {"task": str(name), "args": list(args), "kwargs": dict(kwargs), "options": dict()}:
+            yield name, [args if value.get("immutable") else ["<previous result>", *args], kwargs]
+    if isinstance(value, dict):
+        value = [item for key, item in value.items() if key not in ("errbacks", "link_error")]
+    if isinstance(value, list):
+        for item in value:
+            yield from _iter_steps(item)
+
+
+def _format_call(name: str, call: Any, parameters: str) -> str:
+    arguments = read_arguments(call, parameters)
+    parts = [f"{label}={value}" if label else value for label, value in _format_arguments(arguments)]
+    if arguments is None or len(arguments) > MAX_ARGUMENTS:
+        parts.append("…")
+    return f"{_shorten(mask_and_truncate(name, MAX_VALUE_LENGTH))}({', '.join(parts)})"
+
+
+def _format_arguments(arguments: list[Argument] | None) -> list[tuple[str, str]]:
+    texts = []
+    for name, group in groupby((arguments or [])[:MAX_ARGUMENTS], key=lambda argument: argument.name):
+        values = [argument.value for argument in group]
+        label = _shorten(mask_text(name))
+        texts += [(label, _shorten(_format(value))) for value in ([values] if name.startswith("*") else values)]
+    return texts
+
+
+def _read_count(value: Any) -> int | None:
+    text = dump_json(value)
+    return int(text) if text.isdecimal() and len(text) < 10 else None
+
+
+def _format(value: Any) -> str:
+    """Write a masked value as Python code."""
+    match value:
+        case None | bool():
+            return repr(value)
+        case {"__type__": str(kind), "__value__": str(text) | {"hex": str(text)}} if kind in _KOMBU_TYPES:
+            return f"{_KOMBU_TYPES[kind]}({dump_json(text)})"
+        case dict():
+            return "{" + ", ".join(f"{dump_json(key)}: {_format(item)}" for key, item in value.items()) + "}"
+        case list():
+            return "[" + ", ".join(map(_format, value)) + "]"
+    return dump_json(value)
+
+
+def _shorten(text: str) -> str:
+    return escape_controls(text[:MAX_VALUE_LENGTH]) + "…" * (len(text) > MAX_VALUE_LENGTH)
+
+
+def _name_tasks(signatures: Any) -> list[str]:
+    names = list(_iter_names(signatures))
+    return names[:MAX_LINKED_TASKS] + ["…"] * (len(names) > MAX_LINKED_TASKS)
+
+
+def _iter_names(value: Any) -> Iterator[str]:
+    """Yield a name for each step in a signature or a list of signatures."""
+    match value:
+        case list():
+            for item in value:
+                yield from _iter_names(item)
+        case {"subtask_type": "chain", "kwargs": {"tasks": tasks}}:
+            yield from _iter_names(tasks)
+        case {"subtask_type": "group" | "chord", "kwargs": dict(parts)}:
+            members = dict.fromkeys(_iter_names(parts.get("tasks") or parts.get("header")))
+            yield _shorten(f"group({', '.join(members)})")
+            yield from _iter_names(parts.get("body"))
+        case {"task": str(name)}:
+            yield _shorten(name)

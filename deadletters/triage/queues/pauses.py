@@ -1,0 +1,178 @@
+"""Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited."""
+
+from datetime import datetime
+from typing import Any
+
+from django.db import IntegrityError, transaction
+from django.db.models.functions import Now
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
+from deadletters.base import permissions
+from deadletters.base.exceptions import AlreadyPaused, field_error
+from deadletters.common.text import make_storable
+from deadletters.triage.queues.queries.pauses import LANE_KINDS
+from queues import wakeups
+from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
+from queues.core.sources import SOURCES
+from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
+from queues.perspectives.subscriptions import find_perspective
+from queues.store import controls
+from queues.transports.routes import RESERVED_PREFIXES
+
+MAX_LANE_LENGTH = 500
+MAX_REASON_LENGTH = 500
+
+
+def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
+    """Return the sources for which a user needs a permission to act on queued messages, or None for every source.
+
+    The outbox also carries the recoveries of connectors, and everyone's alerts.
+
+    Args:
+        source: The queue's table.
+        destination: For the outbox, the destination of the messages, or "" for all of them.
+    """
+    if source != Source.OUTBOX or destination is None:
+        return [source]
+    if destination.startswith(CONNECTOR_PREFIX):
+        return [destination.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX)]
+    return None if not destination or destination.startswith(tuple(RESERVED_PREFIXES)) else [source]
+
+
+@transaction.atomic
+def pause(
+    *, source: str, kind: str, value: str = "", user: Any, reason: str = "", until: datetime | None = None
+) -> SourcePause:
+    """Stop drainers from claiming messages of a source, or of the type, destination or perspective named by `value`.
+
+    Messages that are already claimed still finish. An expired pause with the same scope is replaced.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        ValidationError: The scope is invalid, or `until` is not in the future.
+        AlreadyPaused: An active pause has the same scope.
+    """
+    actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
+    scope = {"source": source, "kind": kind, "value": value.strip()}
+    check_pause(**scope, until=until)
+    if source == Source.PERSPECTIVE and (perspective := find_perspective(scope["value"])):
+        scope["value"] = perspective.key
+    SourcePause.objects.filter(**scope, until__lte=Now()).delete()
+    try:
+        with transaction.atomic():
+            source_pause = SourcePause.objects.create(
+                **scope, until=until, paused_by=actor.name, reason=_clean_reason(reason)
+            )
+    except IntegrityError as exc:
+        raise AlreadyPaused from exc
+    source_pause.refresh_from_db()
+    log.record(actor=actor, action="pause", after=describe(source_pause), reason=source_pause.reason)
+    return source_pause
+
+
+@transaction.atomic
+def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | None) -> SourcePause:
+    """Change the reason and expiry time of a pause.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        ValidationError: The new expiry time is not in the future.
+        SourcePause.DoesNotExist: The pause has already been removed.
+    """
+    actor, source_pause = _authorize_and_lock(user, pause_id)
+    before = describe(source_pause)
+    if until != source_pause.until:
+        _check_until(until)
+    source_pause.reason, source_pause.until = _clean_reason(reason), until
+    if describe(source_pause) != before:
+        source_pause.save(update_fields=["reason", "until"])
+        log.record(
+            actor=actor, action="change_pause", before=before, after=describe(source_pause), reason=source_pause.reason
+        )
+    return source_pause
+
+
+@transaction.atomic
+def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
+    """Remove a pause, wake the drainers, and return the removed pause.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        SourcePause.DoesNotExist: The pause has already been removed.
+    """
+    actor, source_pause = _authorize_and_lock(user, pause_id)
+    SourcePause.objects.filter(pk=pause_id).delete()
+    log.record(actor=actor, action="resume", before=describe(source_pause), reason=_clean_reason(reason))
+    wakeups.wake(source_pause.source)
+    return source_pause
+
+
+@transaction.atomic
+def retry_destination(*, name: str, user: Any) -> bool:
+    """Retry an unreachable destination now. Return False if its circuit is already closed.
+
+    Raises:
+        PermissionDenied: The user lacks the recover permission.
+        Destination.DoesNotExist: There is no such destination.
+    """
+    actor = authorize(user, permissions.RECOVER, sources=get_affected_sources(Source.OUTBOX, name))
+    destination = Destination.objects.select_for_update().get(name=name)
+    if destination.state == CircuitState.CLOSED:
+        return False
+    Destination.objects.filter(pk=destination.pk).update(retry_at=Now(), changed_at=Now())
+    before = {"destination": name, "retry_at": destination.retry_at and destination.retry_at.isoformat()}
+    log.record(actor=actor, action="retry_destination", before=before, after={"destination": name})
+    wakeups.wake(Source.OUTBOX)
+    return True
+
+
+def describe(source_pause: SourcePause) -> dict[str, Any]:
+    """Serialize a pause for the audit log."""
+    return {
+        "source": source_pause.source,
+        "kind": source_pause.kind,
+        "value": source_pause.value,
+        "until": source_pause.until and source_pause.until.isoformat(),
+        "paused_by": source_pause.paused_by,
+        "reason": source_pause.reason,
+    }
+
+
+def check_pause(*, source: str | None, kind: str | None, value: str | None, until: datetime | None) -> None:
+    """Raise ValidationError if a pause's scope or expiry time is invalid."""
+    if source not in SOURCES:
+        raise field_error("source", _("must be one of %(choices)s") % {"choices": ", ".join(SOURCES)})
+    kinds = (PauseKind.SOURCE, LANE_KINDS[Source(source)])
+    if kind not in kinds:
+        raise field_error("kind", _("must be one of %(choices)s") % {"choices": ", ".join(kinds)})
+    lane = (value or "").strip()
+    if (kind == PauseKind.SOURCE) == bool(lane):
+        raise field_error(
+            "value",
+            _("must be empty for a whole source") if lane else _("must name what is paused"),
+        )
+    if lane != make_storable(lane) or len(lane) > MAX_LANE_LENGTH:
+        raise field_error(
+            "value", _("must be text of at most %(limit)s characters") % {"limit": f"{MAX_LANE_LENGTH:,}"}
+        )
+    _check_until(until)
+
+
+def _authorize_and_lock(user: Any, pause_id: int) -> tuple[Actor, SourcePause]:
+    authorize_ignoring_limits(user, permissions.TRIAGE)
+    source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
+    sources = get_affected_sources(source_pause.source, source_pause.value)
+    return authorize(user, permissions.TRIAGE, sources=sources), source_pause
+
+
+def _check_until(until: datetime | None) -> None:
+    if until is not None and until.tzinfo is None:
+        raise field_error("until", _("must be a date and time with a time zone"))
+    if until is not None and until <= controls.database_now():
+        raise field_error("until", _("must be in the future"))
+
+
+def _clean_reason(reason: str) -> str:
+    return " ".join(make_storable(reason).split())[:MAX_REASON_LENGTH]

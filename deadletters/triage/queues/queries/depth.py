@@ -1,0 +1,145 @@
+"""Bounded counts of each source's messages by state, cheap enough for pages that poll."""
+
+from collections.abc import Mapping, Set
+from dataclasses import dataclass
+from datetime import datetime
+
+from deadletters.triage.queues.queries import pauses
+from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL
+from queues.db import fetch_all
+from queues.models import Source
+
+SCAN_LIMIT = 1_000
+"""Messages examined in each range of due times: due, future and stopped."""
+COUNT_CAP = 1_000
+
+STATES = ("waiting", "in_flight", "delayed", "held", "paused", "stopped")
+STATES_BY_RANGE = {
+    "due": {"waiting", "paused", "held", "in_flight"},
+    "future": {"delayed", "held"},
+    "stopped": {"stopped"},
+}
+
+# The CASE must agree with `messages.with_state`. The redundant `cycle > 0` lets PostgreSQL use the partial index.
+_DEPTH_SQL = """
+WITH ranges (name, starts_at, ends_before) AS (
+    VALUES ('due', '-infinity'::timestamptz, %(now)s + interval '1 microsecond'),
+           ('future', %(now)s + interval '1 microsecond', %(stopped_until)s),
+           ('stopped', %(stopped_until)s, 'infinity')
+), scanned AS (
+    SELECT r.name AS due_range, w.*
+      FROM ranges r CROSS JOIN LATERAL (
+           SELECT w.scheduled_for, w.position, w.stream_id, w.lease_expiry, w.dead_letter_id, w.{lane} AS lane,
+                  row_number() OVER (ORDER BY w.scheduled_for, w.position) > %(limit)s AS is_over_limit
+             FROM {table} w
+            WHERE w.processed_at IS NULL AND w.cycle > 0
+              AND w.scheduled_for >= r.starts_at AND w.scheduled_for < r.ends_before
+            ORDER BY w.scheduled_for, w.position LIMIT %(limit)s + 1) w
+     WHERE r.name = 'due' OR NOT %(due_only)s
+), messages AS MATERIALIZED (
+    SELECT w.*, s.held_by, s.lease_expiry AS stream_lease_expiry,
+           CASE WHEN w.stream_id IS NULL THEN true
+                WHEN s.held_by IS NOT NULL THEN w.dead_letter_id IS NOT DISTINCT FROM s.held_by
+                ELSE NOT EXISTS (SELECT FROM {table} earlier
+                                  WHERE earlier.stream_id = w.stream_id AND earlier.position < w.position
+                                    AND earlier.processed_at IS NULL AND {same_queue})
+           END AS is_next
+      FROM scanned w LEFT JOIN LATERAL (
+           SELECT * FROM wh_streams s WHERE s.queue = {queue} AND s.stream_id = w.stream_id LIMIT 1) s ON true
+), pauses AS (
+    SELECT kind, value FROM queues_pauses WHERE source = %(source)s AND (until IS NULL OR until > %(now)s)
+), unavailable AS (
+    SELECT name FROM queues_circuits WHERE state <> 'closed' AND %(source)s = 'wh_outbox'
+    UNION ALL
+    SELECT key FROM queues_perspectives WHERE stage <> 'running' AND %(source)s = 'wh_perspective_events'
+), states AS (
+    SELECT due_range,
+           CASE WHEN is_over_limit THEN 'over_limit'
+                WHEN lease_expiry > %(now)s THEN 'in_flight'
+                WHEN stream_lease_expiry > %(now)s AND is_next AND due_range = 'due' THEN 'in_flight'
+                WHEN due_range = 'stopped' THEN 'stopped'
+                WHEN held_by IS NOT NULL AND NOT is_next THEN 'held'
+                WHEN due_range = 'future' THEN 'delayed'
+                WHEN 'source' IN (SELECT kind FROM pauses) OR lane IN (SELECT value FROM pauses) THEN 'paused'
+                ELSE 'waiting'
+           END AS state,
+           count(*) AS message_count,
+           min(scheduled_for) FILTER (WHERE is_next AND (
+               lane IN (SELECT name FROM unavailable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
+               AS oldest_due_at
+      FROM messages GROUP BY 1, 2
+), blocked_streams AS (
+    SELECT FROM wh_streams
+     WHERE held_by IS NOT NULL AND queue IN (
+           SELECT %(source)s UNION SELECT %(source)s || ':' || perspective_name FROM queues_perspective_subscriptions)
+     LIMIT %(count_cap)s + 1
+)
+SELECT * FROM (SELECT count(*) AS blocked_streams FROM blocked_streams) blocked LEFT JOIN states ON true
+"""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Depth:
+    """The messages of one source, by state.
+
+    Attributes:
+        counts: The number of messages in each of `STATES`.
+        capped: The states whose count is a lower bound, because the scan reached `SCAN_LIMIT`.
+        blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
+        oldest_due_at: The earliest due time of the messages that wait only for a free worker of this project.
+        scan_limit: How many due messages were examined, or None if all of them were.
+    """
+
+    counts: Mapping[str, int]
+    capped: Set[str]
+    blocked_streams: int
+    oldest_due_at: datetime | None
+    scan_limit: int | None
+
+    def total(self, counter_depth: int | None) -> int | None:
+        """Return the number of messages. If the scan was capped, use the source's counters when they are available."""
+        scanned = sum(self.counts.values())
+        if not self.capped:
+            return scanned
+        return None if counter_depth is None else max(counter_depth, scanned)
+
+
+def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
+    """Count a source's messages by state in one query. With `due_only`, skip messages that are due after `now`."""
+    # Each perspective is a separate queue within the shared table.
+    is_perspective = source == PERSPECTIVES
+    query = _DEPTH_SQL.format(
+        table=source,
+        lane=pauses.LANE_FIELDS[Source(source)],
+        queue="%(source)s || ':' || w.lane" if is_perspective else "%(source)s",
+        same_queue="earlier.perspective_name = w.lane" if is_perspective else "true",
+    )
+    params: dict[str, str | int | datetime] = {
+        "source": source,
+        "now": now,
+        "remote_prefix": REMOTE_PREFIX,
+        "stopped_until": STOPPED_UNTIL,
+        "due_only": due_only,
+        "limit": SCAN_LIMIT,
+        "count_cap": COUNT_CAP,
+    }
+    rows = fetch_all(query, params)
+
+    counts = dict.fromkeys(STATES, 0)
+    capped: set[str] = set()
+    oldest_due_at = None
+    for row in rows:
+        if row.state == "over_limit":
+            capped |= STATES_BY_RANGE[row.due_range]
+        elif row.state is not None:
+            counts[row.state] += row.message_count
+        if row.state == "waiting":
+            oldest_due_at = row.oldest_due_at
+    return Depth(
+        counts=counts,
+        capped=capped,
+        blocked_streams=rows[0].blocked_streams,
+        oldest_due_at=oldest_due_at,
+        scan_limit=SCAN_LIMIT if "waiting" in capped else None,
+    )

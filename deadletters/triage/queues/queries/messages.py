@@ -1,0 +1,364 @@
+"""Queries for the lists of queued messages. They never load message bodies or full error texts."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.contrib.postgres.expressions import ArraySubquery
+from django.db.models import Case, CharField, Exists, F, Model, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
+from django.db.models.functions import Concat, Left
+
+from deadletters.base.digests import get_digest
+from deadletters.base.filters import CursorPage, MessageFilter, NumberedCursor
+from deadletters.contents.payloads.page_errors import hide_in_message_errors
+from deadletters.triage.letters.queries.listing import match_perspective
+from deadletters.triage.queues.queries import pauses, perspectives
+from queues import stats
+from queues.conf import conf
+from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.outcomes import attempts_used
+from queues.core.registry import Handler, registry
+from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
+from queues.masking.text import mask_and_truncate
+from queues.models import (
+    CircuitState,
+    DeliveryLogEntry,
+    Destination,
+    InboxMessage,
+    OutboxMessage,
+    Perspective,
+    PerspectiveEvent,
+    ServiceInstance,
+    Source,
+    SourcePause,
+    StoredEvent,
+    Stream,
+)
+from queues.store.controls import database_now
+
+MODELS: Mapping[str, type[Model]] = {
+    Source.INBOX: InboxMessage,
+    Source.OUTBOX: OutboxMessage,
+    Source.PERSPECTIVE: PerspectiveEvent,
+}
+
+COUNT_CAP = 1_000
+SCAN_LIMIT = 10_000
+"""Messages examined, earliest due first, for filters that no index supports."""
+STREAM_SCAN_LIMIT = 100
+"""Messages at the head of a stream that are examined for a delay that holds up the later ones."""
+MAX_ERROR_LENGTH = 400
+LOADED_ERROR_LENGTH = 5_000
+"""Far more of an error is masked than is shown, because a truncated secret may not be recognised."""
+
+ORDER = ("scheduled_for", "position")
+
+_COMMON_FIELDS = (
+    "stream_id",
+    "scheduled_for",
+    "position",
+    "attempts",
+    "delays",
+    "releases",
+    "cycle",
+    "suspect",
+    "started_at",
+    "lease_expiry",
+    "instance_id",
+    "max_attempts",
+    "max_delays",
+    "dead_letter_id",
+)
+_SOURCE_FIELDS = {
+    Source.INBOX: ("message_type", "received_at"),
+    Source.OUTBOX: ("message_type", "destination", "created_at"),
+    Source.PERSPECTIVE: ("perspective_name", "event_id", "created_at"),
+}
+_UNINDEXED_FILTERS = {
+    "type": "message_type",
+    "destination": "destination",
+    "state": "state",
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class QueuedMessage:
+    """A message from any of the three queue tables, without its body.
+
+    Attributes:
+        name: The message type, or the perspective's name for an event.
+        is_behind: An earlier message of the same stream is still queued.
+        behind_until: The due time of an earlier message of the stream, if that makes this one wait longer.
+        held_by: The dead letter that blocks the stream.
+        is_unreachable: The destination is unreachable.
+        attempt: The number of the current attempt, or of the next one if none is running.
+        delay_reason: The last delivery log outcome of a delayed message, "sent" if the sender delayed it,
+            or "" if unknown.
+        event: Set for the event of a perspective.
+    """
+
+    id: UUID
+    name: str
+    destination: str
+    state: str
+    stream_id: UUID | None
+    is_behind: bool
+    behind_until: datetime | None
+    held_by: UUID | None
+    pause: SourcePause | None
+    is_unreachable: bool
+    due_at: datetime
+    cycle: int
+    sent_at: datetime
+    started_at: datetime | None
+    attempt: int
+    max_attempts: int | None
+    delays: int
+    max_delays: int | None
+    error_line: str | None
+    delay_reason: str
+    worker: ServiceInstance | None
+    worker_id: UUID | None
+    dead_letter_id: UUID | None
+    event: perspectives.QueuedEvent | None
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.due_at >= STOPPED_UNTIL
+
+    @property
+    def is_behind_stopped(self) -> bool:
+        return self.behind_until is not None and self.behind_until >= STOPPED_UNTIL
+
+    @property
+    def remote_source(self) -> str:
+        """The source whose own workers claim this message, or "" if drainers do."""
+        return self.destination.removeprefix(REMOTE_PREFIX) if self.destination.startswith(REMOTE_PREFIX) else ""
+
+    @property
+    def digest(self) -> str:
+        """Changes when the message is stopped, restarted or recovered, but not when it is retried."""
+        return get_digest(self.cycle, self.is_stopped)
+
+
+@dataclass(frozen=True, kw_only=True)
+class MessagePage(CursorPage[QueuedMessage]):
+    """A page of messages, with the database time at which their states were determined."""
+
+    now: datetime
+
+
+def get_page(source: str, filters: MessageFilter) -> MessagePage:
+    """Return a page of matching messages, ordered by due time, or by position when filtered to one stream."""
+    now = database_now()
+    if filters.names_secret:
+        return MessagePage(rows=[], total=0, now=now)
+    lookups = {field: value for name, field in _UNINDEXED_FILTERS.items() if (value := getattr(filters, name, ""))}
+    if filters.state == "stopped":
+        del lookups["state"]  # The due-time index finds stopped messages exactly.
+    condition = Q(**lookups)
+    if perspective := getattr(filters, "perspective", ""):
+        condition &= match_perspective(perspective)
+
+    truncated = is_capped = False
+    if condition and filters.message_id is None and not filters.stream:
+        # Scan once, and take both the total and the page from the matching keys.
+        candidates = _filter_by_index(get_queued(source), filters, now).order_by(*ORDER)
+        messages = with_state(source, now).order_by(*ORDER)
+        keys = list(messages.filter(condition, pk__in=candidates.values("pk")[:SCAN_LIMIT]).values_list(*ORDER, "pk"))
+        after = filters.after
+        ids = [pk for due_at, position, pk in keys if after is None or (due_at, position) > (after.at, after.position)]
+        rows = list(messages.filter(pk__in=ids[: filters.size + 1]))
+        total = len(keys)
+        truncated = candidates.values("position")[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
+    else:
+        messages = _filter_by_index(with_state(source, now), filters, now).filter(condition)
+        ordering = ("position",) if filters.stream else ORDER
+        rows = list(_filter_after_cursor(messages, filters).order_by(*ordering)[: filters.size + 1])
+        if filters.is_empty:
+            total = stats.get_depths()[source]
+        else:
+            count = messages.values("position")[: COUNT_CAP + 1].count()
+            total, is_capped = min(count, COUNT_CAP), count > COUNT_CAP
+
+    has_next, rows = len(rows) > filters.size, rows[: filters.size]
+    return MessagePage(
+        rows=build_messages(source, rows, now),
+        next=NumberedCursor(at=rows[-1].scheduled_for, position=rows[-1].position) if has_next else None,
+        total=total,
+        is_capped=is_capped,
+        truncated=truncated,
+        scan_limit=SCAN_LIMIT,
+        now=now,
+    )
+
+
+def with_state(source: str, now: datetime) -> QuerySet[Any]:
+    """Return a source's queued messages, annotated with their `state` and their stream's lease and blocking letter."""
+    queued = get_queued(source)
+    earlier = queued.filter(stream_id=OuterRef("stream_id"), position__lt=OuterRef("position"))
+    queue: Value | Concat = Value(source)
+    if source == PERSPECTIVES:
+        earlier = earlier.filter(perspective_name=OuterRef("perspective_name"))
+        queue = Concat(Value(f"{source}:"), OuterRef("perspective_name"), output_field=TextField())
+    stream = Stream.objects.filter(queue=queue, stream_id=OuterRef("stream_id"))
+
+    # Cheap conditions come first, because each reference to a stream column repeats its subquery.
+    has_stream = Q(stream_id__isnull=False)
+    is_blocked = Q(held_by__isnull=False)
+    is_recovered_blocker = Q(dead_letter_id__isnull=False) & is_blocked & Q(dead_letter_id=F("held_by"))
+    is_next = Q(held_by=None, is_behind=False) | is_recovered_blocker
+    is_leased_with_stream = has_stream & Q(scheduled_for__lte=now) & Q(stream_lease__gt=now) & is_next
+    messages: QuerySet[Any] = queued.only(*_COMMON_FIELDS, *_SOURCE_FIELDS[Source(source)]).annotate(
+        is_behind=Exists(earlier),
+        earlier_due_times=ArraySubquery(earlier.order_by("position").values("scheduled_for")[:STREAM_SCAN_LIMIT]),
+        held_by=Subquery(stream.values("held_by")[:1]),
+        stream_lease=Subquery(stream.values("lease_expiry")[:1]),
+        stream_instance=Subquery(stream.values("instance_id")[:1]),
+        error_line=Left("error", LOADED_ERROR_LENGTH),
+        state=Case(
+            When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
+            When(scheduled_for__gte=STOPPED_UNTIL, then=Value("stopped")),
+            When(has_stream & is_blocked & ~is_recovered_blocker, then=Value("held")),
+            When(scheduled_for__gt=now, then=Value("delayed")),
+            When(pauses.is_paused(source, now), then=Value("paused")),
+            default=Value("waiting"),
+            output_field=CharField(),
+        ),
+    )
+    return messages
+
+
+def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[QueuedMessage]:
+    """Combine rows from `with_state` with their pauses, workers and retry limits, in a fixed number of queries."""
+    lane_field = pauses.LANE_FIELDS[Source(source)]
+    lanes = {getattr(row, lane_field) for row in rows} - {None}
+    source_pause, lane_pauses = pauses.get_for_lanes(source, lanes, now)
+    worker_ids = {
+        row.pk: row.stream_instance if row.stream_id else row.instance_id for row in rows if row.state == "in_flight"
+    }
+    workers_by_id = ServiceInstance.objects.in_bulk(set(worker_ids.values()))
+    last_outcomes = _get_last_outcomes([row for row in rows if row.state == "delayed"])
+    unreachable: set[str] = set()
+    if source == Source.OUTBOX:
+        destinations = Destination.objects.filter(name__in=lanes).exclude(state=CircuitState.CLOSED)
+        unreachable = set(destinations.values_list("name", flat=True))
+
+    errors = hide_in_message_errors(source, [(row.pk, row.error_line) for row in rows if row.error_line])
+    events = perspectives.describe_events(rows) if source == PERSPECTIVES else {}
+    messages = []
+    for row in rows:
+        error = row.error_line and errors[row.pk, row.error_line]
+        name = row.perspective_name if source == PERSPECTIVES else row.message_type
+        lane = getattr(row, lane_field)
+        limits = conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)
+        in_flight = row.state == "in_flight"
+        attempt = attempts_used(row.attempts, row.delays, row.releases + row.suspect)
+        if not (in_flight and row.started_at):  # Only a recorded start is already included in `attempts`.
+            attempt += 1
+        messages.append(
+            QueuedMessage(
+                id=row.pk,
+                name=events[row.pk].name if events else name,
+                destination=getattr(row, "destination", None) or "",
+                state=row.state,
+                stream_id=row.stream_id,
+                is_behind=row.is_behind,
+                behind_until=_get_behind_until(row, now),
+                held_by=row.held_by,
+                pause=source_pause or lane_pauses.get(lane),
+                is_unreachable=lane in unreachable,
+                due_at=row.scheduled_for,
+                cycle=row.cycle,
+                sent_at=row.received_at if source == Source.INBOX else row.created_at,
+                started_at=row.started_at if in_flight else None,
+                attempt=max(attempt, 1),
+                max_attempts=limits.max_attempts,
+                delays=row.delays,
+                max_delays=limits.max_delays,
+                error_line=error and mask_and_truncate(error.strip(), MAX_ERROR_LENGTH).partition("\n")[0],
+                delay_reason=last_outcomes.get(row.pk, _infer_delay_reason(row)),
+                worker=workers_by_id.get(worker_ids[row.pk]) if in_flight else None,
+                worker_id=worker_ids.get(row.pk),
+                dead_letter_id=row.dead_letter_id,
+                event=events.get(row.pk),
+            )
+        )
+    return messages
+
+
+def get_handler(source: str, name: str) -> Handler | None:
+    """Return the handler registered in this process for a message type or perspective. The outbox has none."""
+    if source == PERSPECTIVES:
+        projection = registry.projection(name)
+        return projection.handler if projection else None
+    return registry.get(name) if source == Source.INBOX else None
+
+
+def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
+    """Return each message's latest logged outcome, ignoring entries from before it was last recovered."""
+    cycles = {row.pk: row.cycle for row in rows}
+    entries = (
+        DeliveryLogEntry.objects.filter(message_id__in=list(cycles))
+        .order_by("message_id", "-logged_at", "-id")
+        .distinct("message_id")
+        .values_list("message_id", "cycle", "outcome")
+    )
+    return {message_id: outcome for message_id, cycle, outcome in entries if cycle == cycles[message_id]}
+
+
+def _get_behind_until(row: Any, now: datetime) -> datetime | None:
+    if row.held_by:  # Only the recovered letter runs, wherever it is in the stream.
+        return None
+    latest: datetime = max(row.earlier_due_times, default=now)
+    return latest if latest > max(now, row.scheduled_for) else None
+
+
+def _infer_delay_reason(row: Any) -> str:
+    """Return why a message without a logged outcome is delayed, or "" if the reason is unknown."""
+    if row.attempts:
+        return ""
+    if row.error_line:
+        return "released"
+    return "sent"
+
+
+def get_queued(source: str) -> QuerySet[Any]:
+    # `cycle > 0` is always true. It lets PostgreSQL use the partial due-time index.
+    return MODELS[source]._default_manager.filter(processed_at=None, cycle__gt=0)
+
+
+def _filter_by_index(rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
+    """Apply the filters that an index supports. A state only narrows the range of due times."""
+    if filters.message_id is not None:
+        rows = rows.filter(pk=filters.message_id)
+    if filters.stream:
+        rows = rows.filter(_match_streams(rows.model, filters.stream_ids))
+    if filters.state == "stopped":
+        return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
+    if filters.state == "delayed":
+        return rows.filter(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
+    return rows.filter(scheduled_for__lte=now) if filters.state in ("waiting", "paused") else rows
+
+
+def _match_streams(model: type[Model], stream_ids: Sequence[UUID]) -> Q:
+    """Match the messages of streams. In sequential perspectives, only the newest `SCAN_LIMIT` events are looked up."""
+    condition = Q(stream_id__in=stream_ids)
+    sequential = Perspective.objects.filter(is_sequential=True).values_list("key", flat=True)
+    if model is PerspectiveEvent and (keys := list(sequential)):
+        events = StoredEvent.objects.filter(stream_id__in=stream_ids).order_by("-stream_id", "-version")
+        event_ids = list(events.values_list("pk", flat=True)[:SCAN_LIMIT])
+        condition |= Q(stream_id=ALL_STREAMS, perspective_name__in=keys, event_id__in=event_ids)
+    return condition
+
+
+def _filter_after_cursor(rows: QuerySet[Any], filters: MessageFilter) -> QuerySet[Any]:
+    cursor = filters.after
+    if cursor is None:
+        return rows
+    if filters.stream:
+        return rows.filter(position__gt=cursor.position)
+    later = Q(scheduled_for=cursor.at, position__gt=cursor.position) | Q(scheduled_for__gt=cursor.at)
+    return rows.filter(later, scheduled_for__gte=cursor.at)

@@ -1,0 +1,55 @@
+"""Queries for worker processes and their heartbeats."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from django.db.models import Q
+
+from deadletters.triage.queues.queries import messages, pauses
+from queues.core.sources import INBOX, PERSPECTIVES
+from queues.models import ServiceInstance, Source
+
+MAX_WORKERS = 200
+MAX_PROCESSES = 1_000
+MAX_NAMES = 500
+SCAN_LIMIT = 5_000
+"""Due messages examined per source when looking for unhandled lanes."""
+
+
+def get_workers() -> Sequence[Any]:
+    """Return the `ServiceInstance` of each worker: live ones first, and then by their most recent heartbeat.
+
+    Each has `is_alive`, and `draining_processes`: either itself, or those processes of its pool that are draining.
+    """
+    live = ServiceInstance.objects.live()
+    pools = defaultdict(list)
+    draining: Any = live.filter(metadata__has_key="worker").exclude(metadata__draining=None)
+    for process in draining.order_by("process_id")[:MAX_PROCESSES]:
+        pools[process.metadata["worker"]].append(process)
+    instances: Any = ServiceInstance.objects.workers().annotate(is_alive=Q(pk__in=live))
+    workers = list(instances.order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS])
+    for worker in workers:
+        is_draining = worker.running_since or (worker.metadata or {}).get("draining")
+        worker.draining_processes = [worker] if is_draining else pools[str(worker.pk)]
+    return workers
+
+
+def get_handled_lanes(workers: Sequence[Any]) -> dict[str, set[str]]:
+    """Return, by source, the types and perspectives that the live ones among `get_workers` handle."""
+    alive = [worker for worker in workers if worker.is_alive]
+    return {
+        INBOX: {name for worker in alive for name in worker.types},
+        PERSPECTIVES: {name for worker in alive for name in worker.perspectives},
+    }
+
+
+def get_unhandled_lanes(workers: Sequence[Any], *, now: datetime) -> Sequence[str]:
+    """Return the unpaused types and perspectives that have due messages but no live worker to handle them."""
+    names = []
+    for source, handled in get_handled_lanes(workers).items():
+        due = messages.get_queued(source).filter(scheduled_for__lte=now).order_by(*messages.ORDER)
+        if lanes := set(due.values_list(pauses.LANE_FIELDS[Source(source)], flat=True)[:SCAN_LIMIT]) - handled:
+            names += sorted(pauses.exclude_paused(source, lanes, now))
+    return names[:MAX_NAMES]

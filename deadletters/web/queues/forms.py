@@ -1,0 +1,94 @@
+"""Forms for actions on queues, streams, destinations and queued messages."""
+
+from typing import Any
+
+from django import forms
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.fields import LocalDateTimeField, ReasonField
+from deadletters.base.rights import AllowedSources
+from deadletters.triage.queues.pauses import MAX_LANE_LENGTH, get_affected_sources
+from deadletters.triage.queues.queries.usage import list_shown_queues
+from deadletters.web.common.forms import ActionForm
+from queues.models import PauseKind, Source
+
+PAUSE_SCOPES = {
+    "inbox_type": (Source.INBOX, PauseKind.TYPE, _("One message type in the inbox")),
+    "destination": (Source.OUTBOX, PauseKind.DESTINATION, _("One destination in the outbox")),
+    "perspective": (Source.PERSPECTIVE, PauseKind.TYPE, _("One perspective")),
+    "inbox": (Source.INBOX, PauseKind.SOURCE, _("The whole inbox")),
+    "outbox": (Source.OUTBOX, PauseKind.SOURCE, _("The whole outbox")),
+    "perspectives": (Source.PERSPECTIVE, PauseKind.SOURCE, _("All perspectives")),
+}
+"""(source, kind, label) by the value of the form's `scope` field."""
+
+
+class PauseForm(ActionForm):
+    """Pause a whole source, or one of its message types, destinations or perspectives."""
+
+    scope = forms.ChoiceField(
+        label=_("Scope"), choices={value: label for value, (_source, _kind, label) in PAUSE_SCOPES.items()}
+    )
+    value = forms.CharField(
+        label=_("Name"),
+        help_text=_("The message type, destination or perspective."),
+        max_length=MAX_LANE_LENGTH,
+        required=False,
+    )
+    until = LocalDateTimeField(label=_("Resume at"), help_text=_("Leave blank to resume manually."), required=False)
+    reason = ReasonField()
+
+    def limit_scopes(self, allowed: AllowedSources) -> None:
+        """Offer only the scopes that the user may pause. The service decides about a destination by its name."""
+        field: Any = self.fields["scope"]
+        queues = {Source.OUTBOX, *list_shown_queues()}  # Recoveries can be paused in the outbox.
+        field.choices = [
+            (value, label)
+            for value, (source, kind, label) in PAUSE_SCOPES.items()
+            if source in queues
+            and (allowed if kind == PauseKind.DESTINATION else allowed.covers(get_affected_sources(source, "")))
+        ]
+
+    def clean(self) -> None:
+        if not {"scope", "value"} <= self.cleaned_data.keys():
+            return
+        is_whole_source = PAUSE_SCOPES[self.cleaned_data["scope"]][1] == PauseKind.SOURCE
+        if is_whole_source and self.cleaned_data["value"]:
+            self.add_error("value", _("Leave the name blank to pause a whole queue."))
+        elif not is_whole_source and not self.cleaned_data["value"]:
+            self.add_error("value", _("Enter the name of the message type, destination or perspective."))
+
+
+class UnblockForm(forms.Form):
+    """A stream, and the dead letter that the user saw blocking it."""
+
+    queue = forms.CharField(required=False, strip=False)
+    stream = forms.UUIDField()
+    letter = forms.UUIDField()
+    reason = ReasonField()
+
+
+class RetryDestinationForm(forms.Form):
+    """The name of an unreachable destination."""
+
+    name = forms.CharField(strip=False)
+
+
+class RetireForm(ActionForm):
+    """Retire a missing subscription. A salted digest identifies it, because its names may be masked."""
+
+    digest = forms.CharField(widget=forms.HiddenInput)
+    reason = ReasonField()
+
+
+class MessageActionForm(ActionForm):
+    """An action on a queued message. `digest` is the `QueuedMessage.digest` that the user saw."""
+
+    digest = forms.CharField(widget=forms.HiddenInput)
+    reason = ReasonField()
+
+
+class DeadLetterForm(MessageActionForm):
+    """Dead-letter a queued message."""
+
+    reason = ReasonField(required=True, help_text=_("Becomes the error of the dead letter."))

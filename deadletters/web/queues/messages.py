@@ -1,0 +1,177 @@
+"""Pages and actions for the messages that are still in a queue.
+
+The `source` argument of each view is a short name such as "inbox".
+"""
+
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+from django.views.decorators.http import require_POST, require_safe
+
+from deadletters.audit.descriptions import FieldChange
+from deadletters.base import permissions
+from deadletters.base.digests import get_digest
+from deadletters.base.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
+from deadletters.base.rights import get_allowed_sources
+from deadletters.triage.letters.queries import timeline
+from deadletters.triage.queues import services
+from deadletters.triage.queues.pauses import get_affected_sources
+from deadletters.triage.queues.queries.detail import find_letter_id, get_message
+from deadletters.triage.queues.queries.messages import get_page
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.lists import bind_filter_form, render_list
+from deadletters.web.common.params import allow_params
+from deadletters.web.queues.forms import DeadLetterForm, MessageActionForm
+from queues.store.controls import RunNowResult, StopResult
+
+FILTERS: Mapping[str, type[MessageFilter]] = {
+    "inbox": InboxFilter,
+    "outbox": OutboxFilter,
+    "perspectives": PerspectiveFilter,
+}
+FORMS = {"run_now": MessageActionForm, "stop": MessageActionForm, "dead_letter": DeadLetterForm}
+
+SUCCESS_MESSAGES: Mapping[object, Any] = {
+    RunNowResult.DUE: gettext_lazy("The message is due now."),
+    RunNowResult.WAITING: gettext_lazy("The message was already due. The workers have been notified."),
+    StopResult.STOPPED: gettext_lazy("Stopped the message. It waits until you choose Run now."),
+    StopResult.REVOKED: gettext_lazy("Stopped the message. Its current attempt is cancelled and does not count."),
+}
+CONFLICT_MESSAGES: Mapping[object, Any] = {
+    RunNowResult.IN_FLIGHT: gettext_lazy("A worker is already handling the message. Nothing was changed."),
+    StopResult.ALREADY: gettext_lazy("The message was already stopped. Nothing was changed."),
+}
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def message_list(request: HttpRequest, source: str) -> HttpResponse:
+    """List a source's messages, earliest due first."""
+    context = bind_filter_form(request, FILTERS[source]) | {"source": source, "table": SOURCES[source]}
+    if filters := context.get("filters"):
+        page = get_page(SOURCES[source], filters)
+        context |= {"page": page, "now": page.now}
+    template = "_message_list.html" if wants_fragment(request) else "message_list.html"
+    return render_list(request, f"deadletters/queues/{template}", context)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def detail(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
+    """Show a message. A poll sends the version that it has, and gets 204 if that is current."""
+    return _render_message(request, source, message_id)
+
+
+@require_permission(permissions.RECOVER)
+@require_POST
+def run_now(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
+    """Make a delayed or stopped message due."""
+    return _apply(request, source, message_id, "run_now", services.run_now)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
+    """Keep a message waiting until a user runs it."""
+    return _apply(request, source, message_id, "stop", services.stop)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
+    """Dead-letter a message and redirect to its letter."""
+    return _apply(request, source, message_id, "dead_letter", services.dead_letter)
+
+
+def _apply(
+    request: HttpRequest, source: str, message_id: UUID, action: str, service: Callable[..., object]
+) -> HttpResponse:
+    """Call a service. Answer 409 if the message has left the queue, or has been stopped, restarted or recovered."""
+    form = FORMS[action](request.POST, auto_id=f"{action}_%s")
+    try:
+        message = get_message(SOURCES[source], message_id).message
+        if form.is_valid() and form.cleaned_data["digest"] != message.digest:
+            state = _("Stopped") if message.is_stopped else _("Queued again")
+            form.add_conflict([FieldChange(_("State"), None, state)], digest=message.digest)
+        if form.is_valid():
+            reason = form.cleaned_data["reason"]
+            result = service(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason)
+            if isinstance(result, UUID):
+                messages.success(request, _("Dead-lettered the message."))
+                return redirect("deadletters:letter_detail", result)
+            if result not in CONFLICT_MESSAGES:
+                messages.success(request, SUCCESS_MESSAGES[result])
+                return redirect("deadletters:message_detail", source, message_id)
+            form.add_conflict(message=CONFLICT_MESSAGES[result])
+    except ObjectDoesNotExist:
+        return _render_message(request, source, message_id, status=HTTPStatus.CONFLICT)
+    except ValidationError as error:
+        form.add_service_error(error)
+    return _render_message(request, source, message_id, {action: form}, status=form.status_code)
+
+
+def _render_message(
+    request: HttpRequest,
+    source: str,
+    message_id: UUID,
+    bound_forms: Mapping[str, MessageActionForm] | None = None,
+    *,
+    status: HTTPStatus = HTTPStatus.OK,
+) -> HttpResponse:
+    """Render a queued message, or what is known about a message that has left the queue."""
+    is_poll = wants_fragment(request) and "X-Version" in request.headers
+    history = timeline.for_message(message_id)
+    context: dict[str, Any] = {
+        "source": source,
+        "table": SOURCES[source],
+        "message_id": message_id,
+        "timeline": history,
+        "audit_query": f"message={message_id}",
+    }
+    try:
+        details = get_message(SOURCES[source], message_id)
+    except ObjectDoesNotExist:
+        context |= {
+            "letter_id": find_letter_id(SOURCES[source], message_id),
+            "was_handled": any(event.kind == "success" for event in history.events),
+            "is_conflict": request.method == "POST",
+            "now": timezone.now(),
+        }
+        if request.method == "POST":
+            status = HTTPStatus.CONFLICT
+        elif not is_poll:
+            status = HTTPStatus.NOT_FOUND
+    else:
+        message = details.message
+        # The lease expiry is left out, because it is renewed while nothing else changes.
+        progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
+        obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
+        version = get_digest(progress, obstacles, message.behind_until, message.event)
+        if is_poll and request.headers["X-Version"] == version:
+            return HttpResponse(status=HTTPStatus.NO_CONTENT)
+        initial = {"digest": message.digest}
+        forms = {action: form_class(initial=initial, auto_id=f"{action}_%s") for action, form_class in FORMS.items()}
+        sources = get_affected_sources(SOURCES[source], message.destination or None)
+        context |= {
+            "affected_sources": sources,
+            "detail": details,
+            "message": message,
+            "version": version,
+            "forms": {**forms, **(bound_forms or {})},
+            "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(sources),
+            "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(sources),
+            "now": details.now,
+        }
+    template = "_message.html" if is_poll else "message.html"
+    return render(request, f"deadletters/queues/{template}", context, status=status)

@@ -1,0 +1,52 @@
+"""The page that confirms the retirement of missing subscriptions."""
+
+from http import HTTPStatus
+
+from django.contrib import messages
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_http_methods
+
+from deadletters.base import permissions
+from deadletters.base.digests import get_digest, get_sort_salt
+from deadletters.triage.queues import subscriptions
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.params import allow_params
+from deadletters.web.queues.forms import RetireForm
+from queues.perspectives.missing import find_missing_everywhere
+
+
+@require_permission(permissions.TRIAGE)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params()
+def retire(request: HttpRequest) -> HttpResponse:
+    """Say what retiring each missing subscription does, or retire one. Answers 409 if it is no longer missing."""
+    missing = {get_digest(get_sort_salt(), each.key, each.type): each for each in find_missing_everywhere()}
+    forms = {digest: RetireForm(initial={"digest": digest}, auto_id=f"retire_{digest}_%s") for digest in missing}
+    conflict, status = "", HTTPStatus.OK
+    if (submitted := request.POST.get("digest", "")) in missing:
+        form = forms[submitted] = RetireForm(request.POST)
+        if form.is_valid():
+            chosen, reason = missing[submitted], form.cleaned_data["reason"]
+            try:
+                subscriptions.retire_subscription(key=chosen.key, type=chosen.type, user=request.user, reason=reason)
+            except ValidationError as error:
+                form.add_conflict(message=error.messages[0])
+            else:
+                messages.success(request, _("Retired the subscription."))
+                return redirect("deadletters:queue_overview")
+        status = form.status_code
+    elif request.method == "POST":
+        conflict, status = _("That subscription is no longer missing. Nothing was changed."), HTTPStatus.CONFLICT
+    rows = [
+        {
+            "subscription": each,
+            "effects": subscriptions.describe_effects(each),
+            "sources": subscriptions.get_affected_sources(each.key),
+            "form": forms[digest],
+        }
+        for digest, each in missing.items()
+    ]
+    return render(request, "deadletters/queues/retire.html", {"rows": rows, "conflict": conflict}, status=status)

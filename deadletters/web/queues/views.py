@@ -1,0 +1,210 @@
+"""Pages and actions for the queues as a whole: depths, pauses, blocked streams, destinations and workers.
+
+Each page polls its own URL, and htmx then gets only the section that changes.
+"""
+
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+from django.contrib import messages
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_POST, require_safe
+
+from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
+from deadletters.base.exceptions import AlreadyPaused
+from deadletters.base.filters import StreamFilter
+from deadletters.base.rights import get_allowed_sources
+from deadletters.recovery.queries import build_retries
+from deadletters.triage.queues import pauses, services, subscriptions
+from deadletters.triage.queues.queries import depth, perspectives, streams, workers
+from deadletters.triage.queues.queries import pauses as pause_queries
+from deadletters.triage.queues.queries.usage import list_shown_queues
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.lists import bind_filter_form
+from deadletters.web.common.params import allow_params
+from deadletters.web.queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
+from queues import stats
+from queues.models import Destination, SourcePause
+from queues.store.controls import database_now
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def overview(request: HttpRequest) -> HttpResponse:
+    """Show each source's messages by state, the active pauses, and problems with workers and destinations."""
+    return _render_overview(request)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def pause(request: HttpRequest) -> HttpResponse:
+    """Pause a source, type, destination or perspective. Answers 409 if it is already paused."""
+    form = PauseForm(request.POST)
+    if form.is_valid():
+        data = form.cleaned_data
+        source, kind, _label = PAUSE_SCOPES[data["scope"]]
+        try:
+            pauses.pause(
+                source=source,
+                kind=kind,
+                value=data["value"],
+                user=request.user,
+                reason=data["reason"],
+                until=data["until"],
+            )
+        except ValidationError as error:
+            form.add_service_error(error)
+        except AlreadyPaused:
+            form.add_conflict(message=_("This is already paused. The existing pause was not changed."))
+        else:
+            messages.success(request, _("Paused. Messages that are being handled will finish."))
+            return redirect("deadletters:queue_overview")
+    return _render_overview(request, form=form, status=form.status_code)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
+    """End a pause. Answers 409 if it has already ended."""
+    try:
+        pauses.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
+    except SourcePause.DoesNotExist:
+        conflict = _("That pause had already ended. Nothing was changed.")
+        return _render_overview(request, conflict=conflict, status=HTTPStatus.CONFLICT)
+    messages.success(request, _("Resumed."))
+    return redirect("deadletters:queue_overview")
+
+
+def _render_overview(
+    request: HttpRequest, *, form: PauseForm | None = None, conflict: str = "", status: HTTPStatus = HTTPStatus.OK
+) -> HttpResponse:
+    """Render the overview. Each section has its own timeout, so a slow queue does not hide the others."""
+    now = database_now()
+    totals = load_section("queue totals", stats.get_depths)
+    active_pauses = load_section("pauses", partial(pause_queries.summarize, now))
+    cards = []
+    for source in list_shown_queues():
+        section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
+        total = totals.value[source] if totals.value else None
+        cards.append(
+            {
+                "source": source,
+                "affected_sources": pauses.get_affected_sources(source, ""),
+                "depth": section,
+                "total": section.value.total(total) if section.value else total,
+                "pause": active_pauses.value.by_source.get(source) if active_pauses.value else None,
+            }
+        )
+    all_workers = load_section("workers", workers.get_workers)
+    unhandled = load_section("unhandled types", lambda: workers.get_unhandled_lanes(all_workers.value or (), now=now))
+    form = form or PauseForm()
+    allowed = get_allowed_sources(request.user, permissions.TRIAGE)
+    form.limit_scopes(allowed)
+    summary = load_section("perspectives", partial(perspectives.summarize, now))
+    missing = summary.value.missing if summary.value else ()
+    context = {
+        "cards": cards,
+        "totals": totals,
+        "perspectives": summary,
+        "can_retire": any(allowed.covers(subscriptions.get_affected_sources(each.key)) for each in missing),
+        "pauses": active_pauses,
+        "workers": all_workers,
+        "has_live_worker": any(worker.is_alive for worker in all_workers.value or ()),
+        "unhandled": unhandled,
+        "unreachable": load_section("unreachable destinations", streams.get_unreachable_destinations),
+        "form": form,
+        "conflict": conflict,
+    }
+    return _render(request, "overview.html", context, status)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def blocked_stream_list(request: HttpRequest) -> HttpResponse:
+    """List the streams that wait for a dead letter."""
+    return _render_streams(request)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def unblock_stream(request: HttpRequest) -> HttpResponse:
+    """Let a stream continue without its dead letter. Answers 409 if that letter no longer blocks it."""
+    form = UnblockForm(request.POST)
+    if not form.is_valid():
+        return invalid_request(request, _("The stream or letter ID is invalid. Nothing was changed."))
+    data = form.cleaned_data
+    if not services.unblock_stream(
+        queue=data["queue"], stream_id=data["stream"], held_by=data["letter"], user=request.user, reason=data["reason"]
+    ):
+        return _render_streams(request, conflict=_("That letter no longer blocks the stream. Nothing was changed."))
+    messages.success(request, _("Unblocked the stream."))
+    return redirect("deadletters:blocked_stream_list")
+
+
+def _render_streams(request: HttpRequest, conflict: str = "") -> HttpResponse:
+    context = bind_filter_form(request, StreamFilter)
+    if "filter_error" in context:
+        if wants_fragment(request):
+            return invalid_request(request, context["filter_error"])
+        return _render(request, "streams.html", context, HTTPStatus.BAD_REQUEST)
+    page = streams.get_blocked_streams(context["filters"])
+    context |= {"page": page, "count_cap": streams.COUNT_CAP, "conflict": conflict}
+    return _render(request, "streams.html", context, HTTPStatus.CONFLICT if conflict else HTTPStatus.OK)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def destination_list(request: HttpRequest) -> HttpResponse:
+    """List the outbox destinations that have failed at least once."""
+    return _render(request, "destinations.html", {"destinations": streams.get_destinations()})
+
+
+@require_permission(permissions.RECOVER)
+@require_POST
+def retry_destination(request: HttpRequest) -> HttpResponse:
+    """Retry an unreachable destination now. Answers 409 if it is no longer unreachable."""
+    form = RetryDestinationForm(request.POST)
+    if not form.is_valid():
+        return invalid_request(request, _("The destination name is invalid. Nothing was changed."))
+    try:
+        is_scheduled = pauses.retry_destination(name=form.cleaned_data["name"], user=request.user)
+    except Destination.DoesNotExist:
+        is_scheduled = False
+    if is_scheduled:
+        messages.success(request, _("The next message for this destination will be tried now."))
+        return redirect("deadletters:destination_list")
+    conflict = _("That destination is no longer unreachable. Nothing was changed.")
+    context = {"destinations": streams.get_destinations(), "conflict": conflict}
+    return _render(request, "destinations.html", context, HTTPStatus.CONFLICT)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def worker_list(request: HttpRequest) -> HttpResponse:
+    """List the worker processes, the due messages that none of them handles, and the recent builds."""
+    all_workers = workers.get_workers()
+    context = {
+        "workers": all_workers,
+        "unhandled": workers.get_unhandled_lanes(all_workers, now=database_now()),
+        "builds": None if wants_fragment(request) else build_retries.summarize_recent_builds(),
+    }
+    return _render(request, "workers.html", context)
+
+
+def _render(
+    request: HttpRequest, template: str, context: dict[str, Any], status: HTTPStatus = HTTPStatus.OK
+) -> HttpResponse:
+    """Render a page, or for a poll its section, whose template has the same name with a leading underscore."""
+    prefix = "_" if wants_fragment(request) else ""
+    context |= {"can_triage": request.user.has_perm(permissions.TRIAGE), "now": database_now()}
+    return render(request, f"deadletters/queues/{prefix}{template}", context, status=status)

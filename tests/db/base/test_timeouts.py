@@ -1,0 +1,86 @@
+"""Statement timeouts and optional sections."""
+
+from contextlib import nullcontext
+
+import pytest
+from django.contrib.auth.models import User
+from django.db import OperationalError, connection, transaction
+from structlog.testing import capture_logs
+
+from deadletters.base.display.sections import SectionError, load_section
+from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.models import Note
+from tests.support.locking import lock_table
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+SLOW = "SELECT pg_sleep(20)"
+SETTINGS = "SELECT current_setting('statement_timeout'), current_setting('lock_timeout'), current_setting('jit')"
+
+
+def fetch(sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()
+
+
+@pytest.fixture(params=[nullcontext, transaction.atomic], ids=["autocommit", "nested"])
+def outer_block(request):
+    return request.param()
+
+
+def test_limit_applies_only_inside_the_block(outer_block):
+    with outer_block:
+        before = fetch(SETTINGS)
+        with statement_timeout(30):
+            assert fetch(SETTINGS) == ("30s", "30s", "off")
+            User.objects.create(username="saved")
+        assert fetch(SETTINGS) == before
+    assert User.objects.exists()
+
+
+def test_timeout_rolls_back_the_block(outer_block):
+    @statement_timeout(0.2)
+    def write_then_stall():
+        User.objects.create(username="discarded")
+        fetch(SLOW)
+
+    with outer_block:
+        before = fetch(SETTINGS)
+        with pytest.raises(OperationalError) as error:
+            write_then_stall()
+        assert is_timeout(error.value)
+        assert not User.objects.exists()
+        assert fetch(SETTINGS) == before
+
+
+def test_slow_section_does_not_affect_other_queries(outer_block):
+    with outer_block, capture_logs() as logs:
+        User.objects.create(username="saved")
+        slow = load_section("slow", lambda: fetch(SLOW), seconds=0.05)
+        users = load_section("users", User.objects.count)
+
+    assert (slow.value, slow.error, users.value) == (None, SectionError.TIMEOUT, 1)
+    assert [(entry["event"], entry["section"]) for entry in logs] == [("section_timed_out", "slow")]
+
+
+def test_section_times_out_waiting_for_a_lock(settings):
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.05}
+
+    with lock_table(Note._meta.db_table):
+        assert load_section("notes", Note.objects.count).error is SectionError.TIMEOUT
+
+
+def test_failed_section_is_logged_without_data(outer_block):
+    with outer_block, capture_logs() as logs:
+        section = load_section("broken", lambda: fetch("SELECT 'hunter2'::int"))
+        assert fetch("SELECT 1") == (1,)
+
+    assert section.error is SectionError.FAILED
+    assert logs[0]["sqlstate"] == "22P02"
+    assert "hunter2" not in str(logs)
+
+
+def test_section_propagates_programming_errors():
+    with pytest.raises(ZeroDivisionError):
+        load_section("bug", lambda: 1 / 0)

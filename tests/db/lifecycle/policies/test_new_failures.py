@@ -1,0 +1,274 @@
+"""Operators' decisions come before the policy, however a message is dead-lettered."""
+
+import json
+from datetime import timedelta
+from uuid import UUID, uuid4
+
+import pytest
+from django.utils import timezone
+
+from deadletters import tasks
+from deadletters.common.failures.failure import Failure
+from deadletters.lifecycle.policies import apply
+from deadletters.lifecycle.policies.queries import PolicyScope
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.services import change_group
+from deadletters.triage.letters import services, store
+from queues.core.dead_letters import FailedMessage, RejectedMessage
+from queues.core.outcomes import Cause, FailureReason
+from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
+from tests.support.connectors import MemoryConnector
+from tests.support.rows import insert_row, move_with_sql
+
+pytestmark = pytest.mark.django_db
+
+ERROR = "ValueError: no such order"
+HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
+MUTES = {
+    "time": {"muted_until": timezone.now() + timedelta(days=1)},
+    "build": {"muted_until_generation": "v9"},
+    "fixed": {"state": "fixed", "fixed_in_generation": "v9"},
+}
+
+
+def fail_in_drainer(message_id, source="wh_inbox"):
+    token = uuid4()
+    key = "event_work_id" if source == "wh_perspective_events" else "message_id"
+    insert_row(source, **{key: message_id}, lease_token=token, lease_expiry=timezone.now(), instance_id=uuid4())
+    message = FailedMessage(
+        source=source,
+        source_id=message_id,
+        cause=Cause.ATTEMPTS_EXHAUSTED,
+        reason=FailureReason.UNKNOWN,
+        failure=Failure(message=ERROR),
+        last_reported=None,
+        attempts=3,
+        instance_id=uuid4(),
+        generation="build-1",
+        lease_token=token,
+        blocks_stream=source == "wh_perspective_events",
+    )
+    store.Store().move([message])
+
+
+def fail_in_perspective(message_id):
+    fail_in_drainer(message_id, "wh_perspective_events")
+
+
+def fail_by_sql(message_id):
+    move_with_sql(insert_row("wh_inbox", message_id=message_id), error=ERROR)
+
+
+def fail_manually(message_id):
+    store.move_manually(
+        "wh_inbox", insert_row("wh_inbox", message_id=message_id), reason=None, error=ERROR, blocks_stream=None
+    )
+
+
+def fail_in_connector(message_id):
+    MemoryConnector("memory").add(identity=str(message_id), failure_id=str(uuid4()), failure=Failure(message=ERROR))
+
+
+def fail_on_receipt(message_id):
+    message = RejectedMessage(
+        message_id=message_id,
+        message_type="test.N",
+        queue="orders",
+        stream_id=None,
+        body=b"?",
+        event_data="null",
+        metadata="{}",
+        failure=Failure(message=ERROR),
+        instance_id=uuid4(),
+        generation="build-1",
+    )
+    store.Store().add_rejected([message])
+
+
+REPEATABLE = [fail_in_drainer, fail_in_perspective, fail_by_sql, fail_manually, fail_in_connector]
+EVERY_WAY = pytest.mark.parametrize("fail", [*REPEATABLE, fail_on_receipt])
+
+
+def set_policies(recoveries, action="give_up", cooldown=0):
+    RecoveryPolicy.objects.update(
+        is_automatic=True, max_recoveries=recoveries, exhausted_action=action, cooldown_seconds=cooldown
+    )
+
+
+def create_letter_by(fail, message_id=None):
+    """Dead-letter a message, and assign its letter to a group."""
+    message_id = message_id or uuid4()
+    fail(message_id)
+    refingerprint.update_groups()
+    return DeadLetter.objects.get(source_id=message_id)
+
+
+def change_only_group(user, changes):
+    change_group(group_id=FailureGroup.objects.get().pk, user=user, changes=changes)
+
+
+def get_statuses():
+    return set(DeadLetter.objects.values_list("recovery_status", flat=True))
+
+
+@EVERY_WAY
+@pytest.mark.parametrize(
+    ("action", "status"), [("hold", RecoveryStatus.HELD), ("give_up", RecoveryStatus.PERMANENTLY_FAILED)]
+)
+def test_policy_without_recoveries_closes_the_letter(fail, action, status, sql):
+    set_policies(0, action)
+
+    letter = create_letter_by(fail)
+
+    assert (letter.recovery_status, letter.next_recovery_at) == (status, None)
+    assert bool(sql("SELECT 1 FROM queues_stream_blocks")) is (fail is fail_in_perspective and action == "hold")
+
+
+@EVERY_WAY
+def test_policy_schedules_the_first_recovery(fail):
+    set_policies(1, cooldown=3600)
+
+    letter = create_letter_by(fail)
+
+    assert timedelta(minutes=30) <= letter.next_recovery_at - letter.dead_lettered_at <= timedelta(minutes=61)
+
+
+@pytest.mark.sweep
+@EVERY_WAY
+@pytest.mark.parametrize("recoveries", [0, 1])
+@pytest.mark.parametrize("restriction", ["hold", *MUTES])
+def test_new_letter_of_a_restricted_group_is_neither_given_up_nor_sent(fail, recoveries, restriction, operator, sql):
+    set_policies(1, cooldown=3600)
+    create_letter_by(fail)
+    change_only_group(operator, MUTES.get(restriction, HOLD))
+    set_policies(recoveries)
+    apply.enqueue_policy_update(PolicyScope(cause=DeadLetter.objects.get().cause))
+
+    fail(uuid4())
+    assert RecoveryStatus.PERMANENTLY_FAILED not in get_statuses()
+    refingerprint.update_groups()
+    tasks.recover_due()
+
+    assert get_statuses() == {RecoveryStatus.HELD if restriction == "hold" else RecoveryStatus.PENDING}
+    assert not RecoveryRun.objects.exists()
+    assert len(sql("SELECT 1 FROM queues_stream_blocks")) == (2 if fail is fail_in_perspective else 0)
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("fail", REPEATABLE)
+@pytest.mark.parametrize(
+    ("on_letter", "on_group", "status"),
+    [
+        ({}, {}, RecoveryStatus.PERMANENTLY_FAILED),
+        ({}, {**HOLD, "held_at": timezone.now()}, RecoveryStatus.HELD),
+        ({}, MUTES["time"], RecoveryStatus.PENDING),
+        (HOLD, {}, RecoveryStatus.HELD),
+        (MUTES["time"], {}, RecoveryStatus.PENDING),
+        (MUTES["build"], {}, RecoveryStatus.PENDING),
+        ({"operator_disposition": Disposition.RETRY_NOW}, {}, RecoveryStatus.PENDING),
+    ],
+)
+def test_repeated_failure_follows_operators_before_the_policy(fail, on_letter, on_group, status):
+    set_policies(1, cooldown=3600)
+    letter = create_letter_by(fail)
+    DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERING, **on_letter)
+    FailureGroup.objects.update(row_version=2, **on_group)  # The change has not reached the letter.
+    set_policies(0)
+
+    letter = create_letter_by(fail, letter.source_id)
+
+    assert (letter.recovery_status, letter.occurrence_count) == (status, 2)
+
+
+def test_giving_up_a_recovered_message_unblocks_its_stream(sql):
+    letter = create_letter_by(fail_in_perspective)
+    set_policies(0)
+
+    fail_in_perspective(letter.source_id)
+
+    assert sql("SELECT held_by FROM wh_streams WHERE stream_id = %s", UUID(int=9)) == [{"held_by": None}]
+
+
+@pytest.mark.parametrize(
+    ("on_group", "outcome"), [({**HOLD, "held_at": timezone.now()}, "held"), (MUTES["time"], "muted")]
+)
+def test_scheduled_recovery_checks_the_group_when_it_sends(on_group, outcome, sql):
+    letter = create_letter_by(fail_in_drainer)
+    FailureGroup.objects.update(**on_group)
+
+    assert sql("SELECT recover_dead_letter(%s, 'schedule', true) AS outcome", letter.pk) == [{"outcome": outcome}]
+    assert not InboxMessage.objects.exists()
+
+
+def test_letter_moved_by_sql_is_not_sent_before_its_group_is_known(monkeypatch):
+    set_policies(1)
+    fail_by_sql(uuid4())
+    monkeypatch.setattr(refingerprint, "refingerprint", lambda: 0)  # As if it had a backlog.
+
+    tasks.recover_due()
+
+    assert not RecoveryRun.objects.exists()
+    assert DeadLetter.objects.get().next_recovery_at > timezone.now()
+
+
+def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sql):
+    held_group = FailureGroup.objects.create(group_id=uuid4(), held_at=timezone.now(), **HOLD)
+    held_group.fingerprints.create(fingerprint="held", version=2)
+    RecoveryPolicy.objects.filter(failure_reason=FailureReason.THROTTLED).update(max_recoveries=0)
+    statuses = {
+        ("other", FailureReason.UNKNOWN): RecoveryStatus.PENDING,
+        ("other", FailureReason.THROTTLED): RecoveryStatus.PERMANENTLY_FAILED,
+        ("held", FailureReason.UNKNOWN): RecoveryStatus.HELD,
+        ("held", FailureReason.THROTTLED): RecoveryStatus.HELD,
+    }
+    common = {"cause": Cause.ATTEMPTS_EXHAUSTED, "fingerprint_version": 2, "error_text": "boom"}
+    moves = [
+        {"source_id": str(insert_row("wh_inbox")), "fingerprint": fingerprint, "failure_reason": reason, **common}
+        for fingerprint, reason in [*statuses] * 3
+    ]
+
+    sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps(moves))
+
+    letters = DeadLetter.objects.values_list("error_fingerprint", "failure_reason", "recovery_status")
+    assert set(letters) == {(*key, status) for key, status in statuses.items()}
+
+
+def import_old_failure(days):
+    failed_at = timezone.now() - timedelta(days=days)
+    MemoryConnector("memory").add(
+        identity="1", failure_id=str(days), failure=Failure(message=ERROR), failed_at=failed_at
+    )
+    refingerprint.update_groups()
+    return DeadLetter.objects.get()
+
+
+@pytest.mark.parametrize("event", ["failure", "assign", "release", "policy"])
+def test_cooldown_of_an_imported_letter_counts_from_its_import(event, operator):
+    set_policies(3, cooldown=3600)
+    started_at = timezone.now()
+    letter = import_old_failure(days=3)
+
+    if event == "failure":
+        assert import_old_failure(days=2).occurrence_count == 2
+    elif event == "assign":
+        services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"})
+    elif event == "release":
+        for action in ("hold", "release"):
+            services.change_letter(dead_letter_id=letter.pk, user=operator, action=action)
+    else:
+        apply.enqueue_policy_update(PolicyScope(cause="imported"))
+        apply.process_updates(seconds=AMPLE_SECONDS)
+
+    assert DeadLetter.objects.get().next_recovery_at >= started_at + timedelta(minutes=30)
+
+
+def test_assigning_a_letter_does_not_reschedule_it(operator):
+    letter = create_letter_by(fail_in_drainer)
+    later = timezone.now() + timedelta(days=2)
+    DeadLetter.objects.update(next_recovery_at=later)
+
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"})
+
+    assert DeadLetter.objects.get().next_recovery_at == later

@@ -1,0 +1,82 @@
+"""The decisions of the recovery policies."""
+
+from datetime import timedelta
+from uuid import UUID
+
+import pytest
+
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.lifecycle.rules import Decision
+from deadletters.models import DeadLetter, Disposition, RecoveryPolicy, RecoveryStatus
+from queues.core.outcomes import Cause, FailureReason
+from tests.support.factories import NOON, create_letter
+
+pytestmark = pytest.mark.django_db
+
+LATER, EARLIER = NOON + timedelta(hours=2), NOON - timedelta(hours=2)
+
+
+def decide_letter(*, reschedule=False, **fields):
+    letter = create_letter(**{"dead_lettered_at": EARLIER, "next_recovery_at": EARLIER, **fields})
+    return decide([letter.pk], now=NOON, reschedule=reschedule)[letter.pk]
+
+
+@pytest.mark.parametrize(
+    ("fields", "decision", "next_check"),
+    [
+        ({}, "due", EARLIER),
+        ({"next_recovery_at": LATER}, "scheduled", LATER),
+        ({"muted_until": LATER}, "muted", LATER),
+        ({"muted_until": EARLIER}, "due", EARLIER),
+        ({"muted_until_generation": "v9"}, "awaits_build", NOON + timedelta(hours=1)),
+        ({"muted_until_generation": "v9", "muted_until": LATER}, "awaits_build", LATER),
+        ({"recovery_attempts": 1}, "exhausted", None),
+        ({"recovery_attempts": 1, "muted_until": LATER}, "muted", LATER),
+        ({"recovery_attempts": 1, "decided_at": NOON}, "no_retries_left", None),
+        ({"recovery_attempts": 3, "failure_reason": FailureReason.THROTTLED}, "given_up", None),
+        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "exhausted", None),
+        ({"failure_reason": 77}, "due", EARLIER),
+        ({"cause": "of_the_future"}, "manual", None),
+        ({"cause": "no_handler"}, "awaits_handler", None),
+        ({"cause": None}, "due", EARLIER),
+        ({"cause": None, "failure_reason": FailureReason.LEASE_EXPIRED}, "manual", None),
+        ({"source_table": "elsewhere"}, "unsupported", None),
+        ({"origin": {"label": "Memory"}, "destination": None}, "unsupported", None),
+        ({"status": RecoveryStatus.HELD}, "inspect", None),
+        ({"status": RecoveryStatus.RECOVERING}, "sent", None),
+        ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up", None),
+        ({"operator_disposition": Disposition.RETRY_NOW, "muted_until": LATER}, "requested", EARLIER),
+        ({"operator_disposition": Disposition.RETRY_NOW, "cause": "terminal"}, "requested", EARLIER),
+        ({"operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", None),
+        ({"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED}, "given_up", None),
+    ],
+)
+def test_decision(fields, decision, next_check):
+    row = decide_letter(**{"error_fingerprint": "0" * 16, "error_fingerprint_version": 2, **fields})
+
+    assert (row.decision, row.next_recovery_at) == (decision, next_check)
+
+
+def test_only_exhausted_attempts_are_recovered_by_default():
+    automatic = {cause for cause in Cause if decide_letter(cause=cause).max_recoveries is not None}
+
+    assert automatic == {Cause.ATTEMPTS_EXHAUSTED}
+
+
+@pytest.mark.parametrize(("attempts", "hours"), [(0, 1), (1, 2), (4, 16), (5, 24), (10**9, 24)])
+@pytest.mark.parametrize(("id_suffix", "share"), [(0, 0.5), (2**31, 0.75)])
+def test_cooldown_doubles_up_to_one_day_and_is_shortened_by_up_to_half(attempts, hours, id_suffix, share):
+    RecoveryPolicy.objects.update(max_recoveries=2 * 10**9)
+
+    row = decide_letter(
+        reschedule=True, dead_letter_id=UUID(int=id_suffix), dead_lettered_at=NOON, recovery_attempts=attempts
+    )
+
+    assert row.next_recovery_at == NOON + timedelta(hours=hours) * share
+
+
+def test_letter_without_a_policy_stays_open():
+    RecoveryPolicy.objects.all().delete()
+
+    assert decide_letter().decision is Decision.MANUAL
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING

@@ -1,0 +1,95 @@
+"""Groups of release 0.2.0 keep their triage when revised rules split or join them."""
+
+from contextlib import contextmanager
+from datetime import timedelta
+from importlib import import_module
+from uuid import uuid4
+
+import pytest
+from django.utils import timezone
+
+from deadletters.contents.errors import codes, fingerprints
+from deadletters.models import AlertRule, Disposition, FailureGroup, RecoveryPolicy
+from deadletters.triage.groups import refingerprint, rollup
+from deadletters.triage.groups.services import change_group
+from queues.db import execute
+from tests.support.failing_lines import format_error
+from tests.support.grouping import get_letter_group
+from tests.support.protocol import RemoteWorker
+from tests.system.host.upgraded_groups import get_alerts, get_decisions
+
+pytestmark = pytest.mark.django_db
+
+MISSING = "pydantic.ValidationError: 1 validation error for Customer\n{0}\n  Field required [type=missing]"
+UNKNOWN = "shop.UnknownProduct [{0}]: {0}"
+
+
+@pytest.fixture
+def fail():
+    worker = RemoteWorker()
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+
+    def report(template, *values):
+        return [worker.fail(id=uuid4().hex, error=format_error("ship", error=template.format(v))) for v in values]
+
+    return report
+
+
+@contextmanager
+def before_upgrade():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(fingerprints, "find_invalid_field", lambda *_: "")
+        for module in (codes, fingerprints):
+            patch.setattr(module, "remove_identifier", lambda exception: exception)
+        yield
+    execute(import_module("deadletters.migrations.0043_revised_fingerprints").MARK_REVISED)
+
+
+@pytest.mark.parametrize("decision", ["group_held", "muted"])
+@pytest.mark.parametrize(("template", "groups_before", "groups_after"), [(MISSING, 1, 3), (UNKNOWN, 2, 1)])
+def test_no_letter_escapes_a_hold_or_mute(
+    fail, operator, admin_client, decision, template, groups_before, groups_after
+):
+    changes = {
+        "group_held": {"operator_disposition": Disposition.HOLD_INDEFINITELY.value},
+        "muted": {"muted_until": timezone.now() + timedelta(days=1)},
+    }
+    with before_upgrade():
+        old = fail(template, "country", "age", "age")
+        refingerprint.update_groups()
+        urls = [group.get_absolute_url() for group in FailureGroup.objects.all()]
+        change_group(group_id=get_letter_group(old[-1]).pk, user=operator, changes=changes[decision])
+
+    new = fail(template, "age", "name")
+    rollup.roll_up()
+    refingerprint.check_new_fingerprints()
+    assert set(get_decisions(new)) == {"awaits_group"}
+    refingerprint.update_groups()
+
+    assert (len(urls), FailureGroup.objects.count()) == (groups_before, groups_after)
+    assert set(get_decisions([*old, *new])) == {decision}
+    assert get_letter_group(old[-1]) == get_letter_group(new[0])
+    assert sum(FailureGroup.objects.values_list("letters", flat=True)) == 5
+    assert {admin_client.get(url, follow=True).status_code for url in urls} == {200}
+    assert not refingerprint.select_revised().exists()
+
+
+def test_regrouping_announces_nothing_and_leaves_other_groups_alone(fail, settings):
+    settings.DEADLETTERS = {"BASE_URL": "https://letters.example", "ALERT_CHANNELS": {"ops": "json://127.0.0.1:9/"}}
+    AlertRule.objects.create(
+        name="New", kind="new_group", channel="ops", created_at=timezone.now() - timedelta(hours=1)
+    )
+    with before_upgrade():
+        fail(MISSING, "country", "age")
+        fail(UNKNOWN, "A-1", "A-2")
+        others = fail("{0}: no field", "KeyError", "ValidationError")
+        refingerprint.update_groups()
+        groups = list(map(get_letter_group, others))
+        assert get_alerts()
+
+    refingerprint.update_groups()
+
+    assert not get_alerts()
+    assert not refingerprint.select_revised().exists()
+    assert list(map(get_letter_group, others)) == groups
+    assert get_letter_group(others[0]).upgraded_at is None

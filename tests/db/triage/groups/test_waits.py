@@ -1,0 +1,246 @@
+"""Why the letters of a group wait, and which of them need a person."""
+
+from datetime import timedelta
+
+import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+from django_celery_beat.models import PeriodicTask
+
+from deadletters.lifecycle.rules import HELD, RECOVERED, RECOVERING
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    Generation,
+    GroupState,
+    ItemState,
+    RunKind,
+    RunState,
+)
+from deadletters.models.run_reasons import PauseReason
+from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.queries.waits import count_waits
+from queues.db import execute, fetch_value
+from tests.db.recovery.test_scheduler_suspension import create_past_scan
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.protocol import RemoteWorker
+
+pytestmark = pytest.mark.django_db
+
+TOMORROW = timezone.now() + timedelta(days=1)
+PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)
+PROBING = {"waiting_since": NOON, "next_probe_at": TOMORROW, "wait_ends_at": TOMORROW}
+IN_FLIGHT = [{"code": "in_flight", "text": "Queued", "since": TOMORROW.isoformat()}]
+
+
+def create_scheduled(count=1):
+    letters = [create_letter() for _ in range(count)]
+    refingerprint.update_groups()
+    DeadLetter.objects.update(next_recovery_at=TOMORROW)
+    return letters
+
+
+def get_waits(**options):
+    groups = count_waits(FailureGroup.objects.values_list("pk", flat=True), **options)
+    return [wait for waits in groups.values() for wait in waits]
+
+
+def classify(**options):
+    return {wait.decision: (wait.needs_person, wait.is_automatic) for wait in get_waits(**options)}
+
+
+@pytest.mark.parametrize(
+    ("fields", "decision", "expected"),
+    [
+        ({"cause": "terminal"}, "manual", PERSON),
+        ({}, "unscheduled", PERSON),
+        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", PERSON),
+        ({"warnings": IN_FLIGHT}, "in_flight", PERSON),
+        ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", PERSON),
+        ({"warnings": IN_FLIGHT, "next_recovery_at": TOMORROW}, "in_flight", AUTOMATIC),
+        ({"recovery_status": RECOVERING}, "sent", AUTOMATIC),
+        ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", SET_ASIDE),
+        ({"cause": "terminal", "muted_until": TOMORROW}, "manual", SET_ASIDE),
+        ({"muted_until_generation": "next"}, "awaits_build", SET_ASIDE),
+    ],
+)
+def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
+    letter = create_scheduled(5)[2]
+    DeadLetter.objects.filter(pk=letter.pk).update(**{"next_recovery_at": None, **fields})
+
+    assert classify(sample_size=0) == {"scheduled": AUTOMATIC, decision: expected}
+    assert get_wait(letter, now=timezone.now()).decision == decision
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
+        ({"state": RunState.READY}, {"manual": PERSON}),
+        ({"state": RunState.PAUSED}, {"run_paused": SET_ASIDE}),
+        ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, {"run_paused": PERSON}),
+    ],
+)
+def test_letter_in_a_run_follows_the_run(fields, expected):
+    create_letter(cause="terminal")
+    refingerprint.update_groups()
+    create_run(list(DeadLetter.objects.all()), **fields)
+
+    assert classify() == expected
+
+
+def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted():
+    create_scheduled()
+    PeriodicTask.objects.update(enabled=False)
+    assert classify() == {"schedule_disabled": PERSON}
+
+    FailureGroup.objects.update(muted_until=TOMORROW)
+    assert classify() == {"muted": SET_ASIDE}
+
+
+def test_run_of_a_policy_cannot_probe_while_the_schedule_is_disabled():
+    create_scheduled()
+    create_run(list(DeadLetter.objects.all()), kind=RunKind.SCHEDULE, state=RunState.RUNNING, **PROBING)
+    assert classify() == {"in_run": AUTOMATIC}
+
+    PeriodicTask.objects.update(enabled=False)
+    assert classify() == {"schedule_disabled": PERSON}
+
+
+def mark_fixed():
+    refingerprint.update_groups()
+    FailureGroup.objects.update(state=GroupState.FIXED, fixed_in_generation="next")
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, {"awaits_build": AUTOMATIC}),
+        ({"recovery_status": HELD, "hold_reason": "exhausted"}, {"awaits_build": AUTOMATIC}),
+        ({"recovery_status": HELD, "hold_reason": "exhausted", "repeat_count": 10}, {"exhausted": PERSON}),
+        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, {"has_warnings": PERSON}),
+        ({"generation": "unversioned"}, {"manual": PERSON}),
+        ({"muted_until": TOMORROW}, {"manual": SET_ASIDE}),
+    ],
+)
+def test_letter_waits_for_a_fix_only_if_its_build_will_retry_it(fields, expected):
+    create_letter(cause="terminal")
+    DeadLetter.objects.update(**fields)
+    mark_fixed()
+
+    assert classify() == expected
+
+
+@pytest.mark.parametrize("cause", ["terminal", "attempts_exhausted"])
+def test_fix_needs_a_person_a_day_after_it_was_marked_unless_the_group_is_muted(cause):
+    create_letter(cause=cause, dead_lettered_at=NOON - timedelta(days=7))
+    mark_fixed()
+    FailureGroup.objects.update(state_at=NOON)
+    assert classify(now=NOON + timedelta(hours=23)) == {"awaits_build": AUTOMATIC}
+    assert classify(now=NOON + timedelta(hours=24)) == {"awaits_build": PERSON}
+
+    FailureGroup.objects.update(muted_until_generation="next")
+    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
+
+
+def test_missing_handler_needs_a_person_a_day_after_the_failure_unless_the_group_is_muted():
+    create_letter(cause="no_handler", dead_lettered_at=NOON)
+    refingerprint.update_groups()
+    assert classify(now=NOON + timedelta(hours=23)) == {"awaits_handler": AUTOMATIC}
+    assert classify(now=NOON + timedelta(hours=24)) == {"awaits_handler": PERSON}
+
+    FailureGroup.objects.update(muted_until=TOMORROW)
+    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
+
+
+def test_letter_needs_a_person_again_if_the_fix_is_a_build_of_another_source():
+    worker = RemoteWorker()
+    worker.beat()
+    worker.fail()
+    DeadLetter.objects.update(generation="current")
+    mark_fixed()
+    assert classify() == {"awaits_build": AUTOMATIC}
+
+    Generation.objects.create(source="shipping", service="shipping", build="next")
+    assert classify() == {"manual": PERSON}
+
+
+@pytest.mark.parametrize(("fields", "decision"), [({}, "schedule_disabled"), ({"cause": "terminal"}, "manual")])
+def test_fix_is_not_automatic_while_the_schedule_is_disabled(fields, decision):
+    create_scheduled()
+    DeadLetter.objects.update(**fields)
+    mark_fixed()
+    PeriodicTask.objects.update(enabled=False)
+
+    assert classify() == {decision: PERSON}
+
+
+@pytest.mark.parametrize(
+    ("cause", "fields", "expected"),
+    [
+        ("terminal", {"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
+        ("terminal", {"state": RunState.STOPPED}, {"manual": PERSON}),
+        (
+            "attempts_exhausted",
+            {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN},
+            {"run_paused": PERSON},
+        ),
+    ],
+)
+def test_failed_probe_follows_its_run_before_the_run_takes_it_back(cause, fields, expected):
+    run = create_run(create_scheduled(), states=[ItemState.FAILED_AGAIN], **PROBING, **fields)
+    DeadLetter.objects.update(cause=cause, current_item_id=run.items.get().pk)
+
+    assert classify() == expected
+
+
+def test_suspension_ends_by_itself():
+    create_scheduled()
+    DeadLetter.objects.update(next_recovery_at=NOON)
+    for minutes in (1, 2, 3):
+        create_past_scan(minutes, 1, 1)
+
+    assert classify() == {"suspended": AUTOMATIC}
+
+
+def test_waits_are_filtered_by_source_and_prefix():
+    payment, outgoing, recovered, _other = create_scheduled(4)
+    DeadLetter.objects.filter(pk=payment.pk).update(message_type="billing.charge")
+    DeadLetter.objects.filter(pk=outgoing.pk).update(source_table="wh_outbox")
+    DeadLetter.objects.filter(pk=recovered.pk).update(recovery_status=RECOVERED, recovered_at=NOON)
+
+    assert [wait.letter_id for wait in get_waits(prefix="billing.")] == [payment.pk]
+    assert [wait.letter_id for wait in get_waits(source="wh_outbox")] == [outgoing.pk]
+    assert [(wait.letters, wait.is_lower_bound, wait.until) for wait in get_waits()] == [(1, False, TOMORROW)] * 3
+
+
+def test_large_group_is_sampled_without_reading_its_letters():
+    create_scheduled(60)
+    # The plan must depend neither on the statistics of earlier tests nor on the table being small.
+    execute("ANALYZE wh_dead_letters")
+    for method in ("seqscan", "bitmapscan", "sort"):
+        execute("SELECT set_config(%s, 'off', true)", [f"enable_{method}"])
+    execute("SET LOCAL jit = off")
+    rows_read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'"
+    before = fetch_value(rows_read)
+
+    with CaptureQueriesContext(connection) as queries:
+        (wait,) = get_waits(sample_size=3)
+
+    assert (wait.letters, wait.is_lower_bound) == (3, True)
+    assert fetch_value(rows_read) - before < 60
+    assert len(queries) <= 5
+
+
+def test_sample_reads_few_letters_even_if_the_planner_prefers_to_sort():
+    create_scheduled(60)
+    execute("SET LOCAL random_page_cost = 10000")
+    rows_read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'"
+    before = fetch_value(rows_read)
+
+    sql = "SELECT count(*) FROM deadletters_sample_waits(ARRAY[%s::uuid], '', '', 3, 10, 100)"
+    assert fetch_value(sql, [FailureGroup.objects.get().pk]) == 3
+    assert fetch_value(rows_read) - before < 60
