@@ -19,8 +19,8 @@ class DeadLettersConfig(AppConfig):
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.lifecycle import sql
         from deadletters.models import DeadLetter, DeadLetterSubject
-        from queues import definitions, fixtures, migrating
         from queues.core.dead_letters import CONNECTOR_PREFIX
+        from queues.setup import definitions, fixtures, migrating
         from queues.transports.routes import RESERVED_PREFIXES
 
         definitions.register(self.label, sql.render_definitions)

@@ -15,7 +15,7 @@ from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.base.permissions import GROUPS, VIEW
 from deadletters.contents.subjects.rules import record_settings
 from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
-from queues.migrating import has_table, is_migrated
+from queues.setup.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
 

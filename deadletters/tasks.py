@@ -36,10 +36,11 @@ from deadletters.reports import progress
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import search
 from deadletters.triage.letters.services import retention
-from queues import periodic, polling, schedule, wakeups
 from queues.conf import conf
 from queues.models import ServiceInstance
 from queues.tasks import poll_and_wait, poll_or_merge, queues_task
+from queues.upkeep import periodic, polling
+from queues.workers import schedule, wakeups
 
 INDEX_SECONDS = 3
 """Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""

@@ -22,8 +22,10 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import bootstrap, checks, db, definitions, fixtures, migrating, schedule, sql, tasks  # noqa: F401
+        from queues import db, sql, tasks  # noqa: F401
         from queues.conf import conf
+        from queues.setup import bootstrap, checks, definitions, fixtures, migrating  # noqa: F401
+        from queues.workers import schedule
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")

@@ -7,7 +7,6 @@ A drainer then calls the hook like any other handler.
 from dataclasses import replace
 from uuid import UUID
 
-from queues import wakeups
 from queues.conf import conf, dead_letter_store
 from queues.core.exceptions import DeadLetterPurged
 from queues.core.hooks import DeadLetter, StoredBody, parse_hook_message
@@ -15,6 +14,7 @@ from queues.core.messages import Message
 from queues.core.registry import registry
 from queues.core.sources import INBOX
 from queues.models import DeadLetterSubscription
+from queues.workers import wakeups
 
 
 def parse_dead_letter(message: Message) -> DeadLetter:

@@ -10,12 +10,12 @@ from uuid import UUID
 from asgiref.sync import sync_to_async
 from uuid_utils.compat import uuid7
 
-from queues import wakeups
 from queues.conf import conf, get_json_encoder
 from queues.core import tracing
 from queues.core.messages import NewMessage, stream_uuid, validate
 from queues.core.sources import INBOX
 from queues.store.messages import MessageRow, insert
+from queues.workers import wakeups
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -8,7 +8,6 @@ from uuid import UUID
 from asgiref.sync import sync_to_async
 
 from deadletters.common.text import is_storable_text
-from queues import circuits, wakeups
 from queues.conf import conf
 from queues.core.exceptions import (
     DestinationTimeout,
@@ -25,6 +24,7 @@ from queues.inbox import Receipt, SendOptions, build_row
 from queues.store import messages
 from queues.transports.base import OutgoingMessage
 from queues.transports.routes import get_transport
+from queues.workers import circuits, wakeups
 
 
 def publish(

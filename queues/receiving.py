@@ -18,7 +18,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt
-from queues import heartbeat, hooks, wakeups
+from queues import hooks
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.classifiers import is_unavailable
@@ -33,6 +33,7 @@ from queues.store import messages
 from queues.transports.consumers import BATCH_GAP_SECONDS, open_consumer
 from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import default_url
+from queues.workers import heartbeat, wakeups
 
 log = get_logger(__name__)
 

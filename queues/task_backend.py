@@ -127,7 +127,7 @@ class TaskRunner:
         self.parameters = describe_parameters(task.func, skip=1 if task.takes_context else 0)
 
     def __call__(self, message: Message) -> object:
-        from queues.heartbeat import get_instance_id  # Tasks can be defined before models can be imported.
+        from queues.workers.heartbeat import get_instance_id  # Tasks can be defined before models can be imported.
 
         match message.payload:
             case {"args": list(args), "kwargs": dict(kwargs)}:

@@ -15,16 +15,18 @@ from celery.signals import worker_process_shutdown, worker_ready
 from django.db import OperationalError, connection
 from django.db.models import Exists, Q
 
-from queues import deduplication, heartbeat, hooks, periodic, perspectives, polling, schedule, shutdown, wakeups
+from queues import hooks, perspectives
 from queues.conf import conf
 from queues.core.sources import SOURCES
 from queues.drainer import drain
 from queues.drainer.crash_recovery import recover_crashed_drains
 from queues.logs import get_logger
 from queues.models import CounterDelta
-from queues.periodic import Work
 from queues.perspectives import subscriptions
 from queues.store import counters, partitions
+from queues.upkeep import deduplication, periodic, polling
+from queues.upkeep.periodic import Work
+from queues.workers import heartbeat, schedule, shutdown, wakeups
 
 log = get_logger(__name__)
 

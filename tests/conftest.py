@@ -13,8 +13,8 @@ from django.test import TransactionTestCase
 from psycopg import errors
 
 from deadletters.connectors.celery import reachability, reception
-from queues import circuits
 from queues.core.registry import Registry, registry
+from queues.workers import circuits
 from tests.support.budgets import lift_budgets
 from tests.support.factories import reset_clock
 from tests.support.programs import require_program

@@ -21,9 +21,9 @@ from rest_framework.settings import api_settings
 from deadletters.base.exceptions import StaleChange, UnreadableBody, error_message
 from deadletters.base.rights import SourceDenied
 from deadletters.base.timeouts import is_timeout
+from deadletters.common.json_text import dump_json
 from deadletters.erasure import services as erasure
 from deadletters.reports.shapes import List, Nested, Shape, Text
-from queues.core.json_text import dump_json
 from queues.logs import get_logger
 
 log = get_logger(__name__)

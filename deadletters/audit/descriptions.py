@@ -15,9 +15,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.base.labels import get_label, get_title
+from deadletters.common.json_text import dump_json
 from deadletters.common.text import truncate
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
-from queues.core.json_text import dump_json
 from queues.core.sources import SHORT_NAMES
 from queues.masking.documents import mask
 from queues.masking.text import MASK, is_secret

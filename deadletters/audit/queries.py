@@ -16,9 +16,9 @@ from django.db.models.functions import Cast, Left
 from deadletters.audit.log import ACCOUNT_ACTIONS, DENIED
 from deadletters.base.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
 from deadletters.base.permissions import AUDIT_ACCOUNTS
+from deadletters.common.json_text import MAX_DEPTH
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
-from queues.core.json_text import MAX_DEPTH
 from queues.core.payloads import measure_depth
 from queues.db import fetch_distinct
 from queues.masking.text import mask_text

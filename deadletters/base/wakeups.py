@@ -4,8 +4,9 @@ from dataclasses import replace
 
 from django.db import transaction
 
-from queues import periodic, wakeups
-from queues.wakeups import Wakeup
+from queues.upkeep import periodic
+from queues.workers import wakeups
+from queues.workers.wakeups import Wakeup
 
 DISPATCHER = Wakeup(task="deadletters.dispatch_runs", role="recovery")
 SCHEDULER = Wakeup(task="deadletters.recover_due", role="recovery")

@@ -16,6 +16,7 @@ from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, TextField, 
 from django.db.models.functions import Cast
 
 from deadletters.base import wakeups
+from deadletters.common.json_text import dump_json
 from deadletters.contents.subjects.holds import IS_PROTECTED
 from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure.mentions import Mentions, join_columns
@@ -42,7 +43,6 @@ from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
 from deadletters.reports.exports.letters import NOTE
 from deadletters.triage.groups import regrouping, rollup
-from queues.core.json_text import dump_json
 from queues.core.sources import BROKER, INBOX
 from queues.db import fetch_all
 from queues.models import DeliveryLogEntry, OutboxMessage

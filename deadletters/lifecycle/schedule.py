@@ -1,7 +1,7 @@
 """The recovery schedule, which is a beat entry that an administrator can edit."""
 
 from deadletters.base.wakeups import SCHEDULER
-from queues.schedule import Entry, get_timetable
+from queues.workers.schedule import Entry, get_timetable
 
 RECOVERY_SCHEDULE = Entry(name="dead letters: recover due letters", task=SCHEDULER.task, role="recovery", seconds=60)
 

@@ -33,12 +33,12 @@ from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
 from deadletters.triage.groups import refingerprint
-from queues import heartbeat
 from queues.conf import UNVERSIONED
 from queues.db import fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now
 from queues.store.workers import Build
+from queues.workers import heartbeat
 
 log = get_logger(__name__)
 

@@ -27,9 +27,9 @@ from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
-from queues import wakeups
 from queues.logs import get_logger
 from queues.store.controls import database_now
+from queues.workers import wakeups
 
 log = get_logger(__name__)
 

@@ -16,6 +16,7 @@ from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor
 from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.editable_json import DiffLine
 from deadletters.contents.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
@@ -26,7 +27,6 @@ from deadletters.triage.letters.queries import versions
 from deadletters.triage.letters.services import edit
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
-from queues.core.json_text import dump_json
 from queues.core.payloads import EncodedPayload, encode_bytes
 from queues.models import Source
 

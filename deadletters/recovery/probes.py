@@ -27,11 +27,11 @@ from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.window import ItemCounts
-from queues import wakeups
 from queues.core.sources import BROKER, INBOX, PERSPECTIVES
 from queues.db import execute, fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now
+from queues.workers import wakeups
 
 log = get_logger(__name__)
 

@@ -15,9 +15,10 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import Reception
 from deadletters.reports import progress
-from queues import periodic, schedule
 from queues.conf import conf
 from queues.models import DueWork, ServiceInstance
+from queues.upkeep import periodic
+from queues.workers import schedule
 
 IMPORT_PREFIX = "import "
 SLACK = timedelta(minutes=2)

@@ -30,8 +30,8 @@ from deadletters.reports.sources import get_sources
 from deadletters.triage.groups.queries import counts, sources, trends
 from deadletters.triage.letters.queries.counts import count_by_source
 from deadletters.triage.letters.queries.listing import COUNT_CAP
-from queues import heartbeat
 from queues.models import ServiceInstance
+from queues.workers import heartbeat
 
 TOP_SUBJECTS = 5
 UNFINISHED_RUNS = 5

@@ -8,10 +8,10 @@ from django.db.models.functions import Coalesce, Greatest, Now
 from deadletters.models import RecoveryRun
 from deadletters.recovery.dispatcher import IS_DUE
 from deadletters.triage.queues.queries.depth import get_depth
-from queues import periodic, polling
 from queues.core.sources import SHORT_NAMES
 from queues.models import ServiceInstance
 from queues.store.controls import database_now
+from queues.upkeep import periodic, polling
 
 PATIENCE = timedelta(minutes=1)
 

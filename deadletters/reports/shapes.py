@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
 from typing import Any
 
+from deadletters.common.json_text import RawJSON
 from deadletters.contents.payloads.letters import mask_field
 from deadletters.reports.exports.formats import format_time
-from queues.core.json_text import RawJSON
 from queues.masking.text import mask_text
 
 Source = str | Callable[[Any], Any]

@@ -22,8 +22,8 @@ from deadletters.audit import log
 from deadletters.base.rights import describe_sources
 from deadletters.common.text import truncate
 from deadletters.models import SourceLimit
-from queues import periodic
 from queues.masking.documents import mask
+from queues.upkeep import periodic
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]

@@ -35,7 +35,7 @@ from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
 from queues.core.registry import registry
-from queues.migrating import guard, reject_newer_database, reject_old_database
+from queues.setup.migrating import guard, reject_newer_database, reject_old_database
 
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
 LOCK_TIMEOUT_SECONDS = 600

@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponseBase, JsonResponse
 from django.urls import reverse
 from django.views.decorators.http import require_safe
 
-from queues.migrating import describe_drift
+from queues.setup.migrating import describe_drift
 
 
 @login_not_required

@@ -27,8 +27,8 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import check_source_param, get_source_filter
-from queues import stats
 from queues.core.sources import PERSPECTIVES
+from queues.upkeep import stats
 
 
 class SectionDefinition(NamedTuple):

@@ -1,4 +1,4 @@
-"""Read-only admin pages for the queue tables."""
+"""Read-only admin pages for the queue tables. Start with `base`."""
 
 from queues.admin import messages, records
 

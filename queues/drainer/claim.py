@@ -10,7 +10,6 @@ from uuid import uuid4
 
 from django.db import Error, connection
 
-from queues import heartbeat
 from queues.conf import conf
 from queues.core import tuning
 from queues.drainer import dispatch, record
@@ -19,6 +18,7 @@ from queues.drainer.delivery import Delivery, Result
 from queues.drainer.lanes import Lane
 from queues.logs import get_logger
 from queues.store.claims import ClaimKind, Lease
+from queues.workers import heartbeat
 
 log = get_logger(__name__)
 

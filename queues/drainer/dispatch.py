@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 from deadletters.common.failures.failure import Failure
-from queues import heartbeat, hooks, outbox, perspectives
+from queues import hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
 from queues.core import tracing, tuning
 from queues.core.calling import call
@@ -24,6 +24,7 @@ from queues.store import claims
 from queues.store.bodies import Body, load_bodies
 from queues.store.claims import ClaimedMessage, ClaimKind
 from queues.transports.base import OutgoingMessage
+from queues.workers import heartbeat
 
 MAX_UNHANDLED_LANES = 20
 """Unhandled types that are dead-lettered per poll, so that thousands of them cannot crowd out other work."""

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from django.db import Error, connection
 
-from queues import circuits, heartbeat, hooks, perspectives, renames
+from queues import hooks, perspectives
 from queues.conf import conf
 from queues.core import tuning
 from queues.core.outcomes import OutcomeKind
@@ -32,6 +32,7 @@ from queues.logs import get_logger
 from queues.perspectives import catch_up
 from queues.store import claims, counters
 from queues.store.workers import RunningMessage
+from queues.workers import circuits, heartbeat, renames
 
 log = get_logger(__name__)
 

@@ -10,7 +10,7 @@ from typing import Any
 from django.db import Error, connection, transaction
 
 from deadletters.common.failures.failure import Failure
-from queues import heartbeat, hooks
+from queues import hooks
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
@@ -22,6 +22,7 @@ from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
 from queues.logs import get_logger
 from queues.store import claims
+from queues.workers import heartbeat
 
 log = get_logger(__name__)
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NoReturn
 
-from queues import heartbeat
 from queues.conf import conf
 from queues.drainer import dispatch
 from queues.drainer.claim import Claim
@@ -16,6 +15,7 @@ from queues.drainer.crash_recovery import recover_journal
 from queues.drainer.delivery import Delivery
 from queues.drainer.threads import get_threads
 from queues.logs import get_logger
+from queues.workers import heartbeat
 
 log = get_logger(__name__)
 

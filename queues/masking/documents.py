@@ -15,17 +15,16 @@ from functools import cached_property
 from typing import Any, Self
 
 from deadletters.common.calls import BUILD_SEPARATOR, UNREGISTERED, get_linked_parameters, name_positions
-from deadletters.common.text import make_storable
-from queues.core.json_text import (
+from deadletters.common.json_text import (
     MAX_DEPTH,
     Gap,
     JSONObject,
     JSONReader,
     RawJSON,
     dump_json,
-    join_pointer,
     read_document,
 )
+from deadletters.common.text import join_pointer, make_storable
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
 WALKER_VERSION = 4

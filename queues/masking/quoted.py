@@ -12,8 +12,8 @@ from itertools import islice
 from typing import Any
 from urllib.parse import quote, quote_plus, unquote
 
+from deadletters.common.json_text import Gap, JSONObject
 from deadletters.common.text import escape_controls, make_storable
-from queues.core.json_text import Gap, JSONObject
 from queues.masking.documents import Masked, MaskedJSON
 from queues.masking.secrets.formats import Span
 from queues.masking.secrets.values import is_empty, is_known_word, looks_generated

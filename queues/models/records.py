@@ -71,7 +71,7 @@ class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
 
 
 class ServiceInstance(models.Model):
-    """A worker or one of its processes. `queues.heartbeat` documents the `metadata`."""
+    """A worker or one of its processes. `queues.workers.heartbeat` documents the `metadata`."""
 
     instance_id = models.UUIDField(primary_key=True)
     service_name = models.TextField()

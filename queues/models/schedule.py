@@ -5,7 +5,7 @@ from django.db.models.functions import Now
 
 
 class DueWork(models.Model):
-    """The state of one piece of periodic work. See `queues.periodic`.
+    """The state of one piece of periodic work. See `queues.upkeep.periodic`.
 
     Attributes:
         due_at: When the work runs next, or None if that follows from `started_at`, as for a beat entry.

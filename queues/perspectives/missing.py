@@ -7,11 +7,11 @@ from enum import StrEnum
 
 from django.db.models import QuerySet
 
-from queues import heartbeat, renames
 from queues.conf import conf
 from queues.core.hooks import get_hook_type
 from queues.core.registry import registry
 from queues.models import DeadLetterSubscription, Perspective, PerspectiveSubscription, ServiceInstance, Stage
+from queues.workers import heartbeat, renames
 
 
 class SubscriptionKind(StrEnum):

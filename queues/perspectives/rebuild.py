@@ -20,7 +20,6 @@ from django.db import transaction
 from django.db.models import Max, Min, Q
 from django.db.models.functions import Now
 
-from queues import wakeups
 from queues.conf import conf
 from queues.core.calling import call
 from queues.core.exceptions import QueuesError
@@ -38,6 +37,7 @@ from queues.perspectives.applying import (
     reapply_event,
 )
 from queues.store import events
+from queues.workers import wakeups
 
 LOCK_TIMEOUT_SECONDS = 30.0
 PAGE_SIZE = 1_000

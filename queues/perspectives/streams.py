@@ -7,7 +7,6 @@ from uuid import UUID
 
 from django.db.models import Max
 
-from queues import wakeups
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage, VersionConflict
 from queues.core.messages import Message, MessageMeta, NewMessage, stream_uuid
@@ -16,6 +15,7 @@ from queues.core.sources import PERSPECTIVES
 from queues.inbox import build_row
 from queues.models import StoredEvent
 from queues.store import events
+from queues.workers import wakeups
 
 MAX_VERSION = 2**31 - 1
 

@@ -9,7 +9,6 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Min, QuerySet
 
-from queues import renames, wakeups
 from queues.core.registry import Projection, registry
 from queues.core.sources import PERSPECTIVES
 from queues.db import execute, set_lock_timeout
@@ -29,6 +28,7 @@ from queues.perspectives import catch_up
 from queues.perspectives.applying import get_start_position, is_overtaken
 from queues.perspectives.missing import load_subscribed_types
 from queues.store import events
+from queues.workers import renames, wakeups
 
 log = get_logger(__name__)
 

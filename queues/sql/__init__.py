@@ -1,4 +1,4 @@
-"""Render the `.sql` files, which define the functions, views and triggers that `queues.definitions` installs.
+"""Render the `.sql` files, which define the functions, views and triggers that `queues.setup.definitions` installs.
 
 The three work tables (inbox, outbox and perspective events) need nearly identical functions. A file that contains
 `{{work}}` is therefore a template, and is rendered once per table with its `{{placeholders}}` filled in.

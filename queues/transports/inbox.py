@@ -4,11 +4,11 @@ import json
 from collections.abc import Mapping
 from typing import ClassVar
 
-from queues import wakeups
 from queues.conf import conf
 from queues.core.sources import INBOX
 from queues.store import messages
 from queues.transports.base import OutgoingMessage
+from queues.workers import wakeups
 
 
 class InboxTransport:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from queues.core.json_text import dump_json
+from deadletters.common.json_text import dump_json
 from queues.masking.documents import mask
 from queues.masking.text import mask_text
 from tests.bench.harness import Bench

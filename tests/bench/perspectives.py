@@ -13,10 +13,11 @@ from pathlib import Path
 from django.core.management import call_command
 from django.db import transaction
 
-from queues import Message, append_event, projects, wakeups
+from queues import Message, append_event, projects
 from queues.models import Perspective, Stage, StoredEvent
 from queues.perspectives import subscribe
 from queues.perspectives.streams import build_message
+from queues.workers import wakeups
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.models import OrderTotal
 from tests.bench.workers import MANAGE, ROOT

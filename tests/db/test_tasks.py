@@ -29,10 +29,10 @@ from deadletters.models import (
 )
 from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
-from queues import periodic
 from queues.models import DueWork
-from queues.schedule import add_to_beat, create_database_entries
 from queues.tasks import tick
+from queues.upkeep import periodic
+from queues.workers.schedule import add_to_beat, create_database_entries
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
 from tests.support.scheduling import create_due_letter
@@ -123,7 +123,7 @@ def test_renamed_row_is_not_created_again(task, edit):
 
 @pytest.mark.parametrize("has_rows", [True, False])
 def test_renamed_override_governs_recovery(has_rows, monkeypatch):
-    monkeypatch.setattr("queues.schedule.apps", SimpleNamespace(is_installed=lambda _: has_rows))
+    monkeypatch.setattr("queues.workers.schedule.apps", SimpleNamespace(is_installed=lambda _: has_rows))
     entry = {"task": "deadletters.recover_due", "schedule": 3600}
     monkeypatch.setitem(current_app.conf.beat_schedule, "hourly", entry)
     ModelEntry.from_entry("hourly", app=app, **entry)
@@ -227,7 +227,7 @@ def test_lease_of_a_killed_import_is_no_success(settings):
 
 @pytest.mark.parametrize("has_rows", [True, False])
 def test_override_in_beat_schedule_governs_recovery(has_rows, monkeypatch):
-    monkeypatch.setattr("queues.schedule.apps", SimpleNamespace(is_installed=lambda _: has_rows))
+    monkeypatch.setattr("queues.workers.schedule.apps", SimpleNamespace(is_installed=lambda _: has_rows))
     entry = {"task": "deadletters.recover_due", "schedule": 3600}
     monkeypatch.setitem(current_app.conf.beat_schedule, "dead letters: recover due letters", entry)
 

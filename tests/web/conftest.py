@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
-from queues import wakeups
+from queues.workers import wakeups
 from tests.support.factories import create_user
 
 

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.tracebacks import HEADER
+from deadletters.common.text import join_pointer
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.frameworks.json_objects import join_object, load_object, split_object
 from deadletters.connectors.frameworks.reports import Report, get_count, get_text
-from queues.core.json_text import join_pointer
 
 _ATTEMPT_OPTIONS = ("retries", "traceback", "requeue_timestamp", TOKEN_HEADER)
 _MESSAGE_KEYS = {"queue_name", "actor_name", "args"}

@@ -21,10 +21,10 @@ from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKER_DIED_WARNING, LetterWarning, WarningCode
+from deadletters.common.json_text import dump_json
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Refusal, Retry, Success
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from queues.core.json_text import dump_json
 from queues.core.outcomes import FailureReason
 
 MAX_WARNINGS = 20

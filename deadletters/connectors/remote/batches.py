@@ -10,6 +10,7 @@ from typing import Any
 from django.db import OperationalError
 
 from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.common.json_text import RawJSON
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
 from deadletters.connectors.base import ImportedMessage, Receipt, Refusal, Retry, Success
@@ -23,7 +24,6 @@ from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.remote.group_commit import GroupCommitter
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.json_text import RawJSON
 from queues.core.payloads import exceeds_depth, fold_nested, parse_members
 from queues.masking.text import mask_tokens
 

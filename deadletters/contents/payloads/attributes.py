@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator
 
 from deadletters.common.calls import name_arguments
-from queues.core.json_text import dump_json
+from deadletters.common.json_text import dump_json
 from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK, mask_text
 

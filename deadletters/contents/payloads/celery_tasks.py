@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from queues.core.json_text import join_pointer
+from deadletters.common.text import join_pointer
 
 PROTOCOL_HEADERS = frozenset(
     {"id", "task", "lang", "origin", "shadow", "eta", "expires", "retries", "timelimit", "ignore_result"}

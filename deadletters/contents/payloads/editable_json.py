@@ -23,8 +23,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from deadletters.base.exceptions import field_error
+from deadletters.common.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json
 from deadletters.common.text import excerpt
-from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json
 from queues.core.payloads import exceeds_depth
 from queues.masking.documents import Masked, mask
 from queues.masking.text import MASK

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
+from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls, truncate
-from queues.core.json_text import dump_json
 from queues.masking.documents import MaskedJSON
 
 MAX_LINES = 1_000

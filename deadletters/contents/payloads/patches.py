@@ -20,11 +20,11 @@ from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer, set_
 
 from deadletters.base.exceptions import field_error
 from deadletters.common.calls import read_arguments
+from deadletters.common.json_text import JSONObject, RawJSON, dump_json
 from deadletters.common.text import make_storable
 from deadletters.contents.payloads import editable_json
 from deadletters.contents.payloads.editable_json import DiffLine
 from deadletters.models.run_reasons import ItemReason
-from queues.core.json_text import JSONObject, RawJSON, dump_json
 from queues.masking.text import MASK, mask_text
 
 MAX_PATCH_LENGTH = 20_000

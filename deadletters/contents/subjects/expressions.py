@@ -17,10 +17,10 @@ from jmespath import functions
 
 from deadletters.common.calls import name_arguments
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
+from deadletters.common.json_text import RawJSON
 from deadletters.common.text import excerpt
 from deadletters.contents.payloads.letters import MaskedLetter
 from deadletters.models import SubjectRule
-from queues.core.json_text import RawJSON
 from queues.masking.text import MASK, mask_subject
 
 MAX_JOINED_LENGTH = 10_000

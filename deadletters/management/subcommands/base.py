@@ -12,8 +12,8 @@ from typing import Any
 from django.contrib.auth import get_user_model
 from django.core.management.base import CommandError, OutputWrapper
 
+from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls
-from queues.core.json_text import dump_json
 
 SUCCESS = 0
 FAILURE = 1

@@ -11,7 +11,7 @@ from deadletters.management.subcommands.options import add_comment_option
 from deadletters.recovery import restores
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.letters import search
-from queues import periodic
+from queues.upkeep import periodic
 
 
 def register(subparsers: Any) -> None:

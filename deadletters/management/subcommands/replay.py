@@ -13,8 +13,8 @@ from deadletters.common.failures.failure import attribution
 from deadletters.management.subcommands.base import Context, UsageError, add_subcommand
 from queues.core.exceptions import CannotReplay, NoHandler
 from queues.masking.text import mask_text
-from queues.replay import prepare_replay
-from queues.rollback import check_deferred_constraints, roll_back_writes
+from queues.testing.replaying import prepare_replay
+from queues.testing.rollback import check_deferred_constraints, roll_back_writes
 
 _COMMAND = ("python", "manage.py", "dead_letters", "replay")
 _DURABLE_ERROR = "RuntimeError: A durable atomic block cannot be nested"

@@ -8,6 +8,7 @@ from uuid import UUID
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
+from deadletters.common.json_text import RawJSON
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     add_filter_options,
@@ -17,7 +18,6 @@ from deadletters.management.subcommands.options import (
 )
 from deadletters.reports.exports import letters
 from deadletters.triage.letters.queries import listing
-from queues.core.json_text import RawJSON
 
 
 def register(subparsers: Any) -> None:

@@ -12,10 +12,10 @@ from deadletters.audit import log, queries
 from deadletters.audit.descriptions import describe
 from deadletters.base import permissions
 from deadletters.base.filters import AuditFilter
+from deadletters.common.json_text import RawJSON
 from deadletters.models import OperatorAction
 from deadletters.reports.exports.formats import ExportFormat, stream_export
 from deadletters.reports.shapes import Field, Id, Integer, Masked, Shape, Text, Time
-from queues.core.json_text import RawJSON
 from queues.masking.documents import mask_json
 from queues.masking.text import mask_text
 

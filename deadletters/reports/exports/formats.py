@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any
 
+from deadletters.common.json_text import RawJSON, dump_json
 from deadletters.common.text import escape_controls
-from queues.core.json_text import RawJSON, dump_json
 
 # Depending on its locale, a spreadsheet splits cells at semicolons or tabs. It then ignores our quoting, so a formula
 # can also start after one of those or after a line break. Some locales accept the full-width operators too.

@@ -19,6 +19,7 @@ from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.common.failures.warnings import WarningCode
+from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.letters import mask_field, mask_letter
 from deadletters.lifecycle.rules import HELD, HOLD_REASONS, Decision, WarningClass
 from deadletters.models import DeadLetter
@@ -42,7 +43,6 @@ from deadletters.reports.shapes import (
 from deadletters.triage.letters.queries import detail, listing
 from deadletters.triage.letters.services.changes import clean_reason
 from deadletters.triage.letters.tasks import describe_task
-from queues.core.json_text import dump_json
 from queues.masking.text import Budget, mask_subject, mask_text
 
 MAX_LETTERS = 100_000

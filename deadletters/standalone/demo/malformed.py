@@ -4,7 +4,7 @@ from uuid import uuid4
 
 from queues.core.sources import INBOX
 from queues.db import execute
-from queues.wakeups import wake
+from queues.workers.wakeups import wake
 
 RAW_PAYLOADS = {
     "not a number": b'{"order_id": "%s", "cents": NaN}',

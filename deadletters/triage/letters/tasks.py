@@ -10,9 +10,9 @@ from typing import Any
 
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, is_task
 from deadletters.common.calls import Argument, get_linked_parameters, read_arguments
+from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls
 from deadletters.contents.payloads.letters import MaskedLetter
-from queues.core.json_text import dump_json
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_ARGUMENTS = 50

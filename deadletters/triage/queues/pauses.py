@@ -13,13 +13,13 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import AlreadyPaused, field_error
 from deadletters.common.text import make_storable
 from deadletters.triage.queues.queries.pauses import LANE_KINDS
-from queues import wakeups
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import SOURCES
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
 from queues.perspectives.subscriptions import find_perspective
 from queues.store import controls
 from queues.transports.routes import RESERVED_PREFIXES
+from queues.workers import wakeups
 
 MAX_LANE_LENGTH = 500
 MAX_REASON_LENGTH = 500

@@ -17,7 +17,7 @@ from deadletters.models import DeadLetter
 from deadletters.triage.letters.store import Store, move_manually
 from deadletters.triage.queues.pauses import get_affected_sources
 from deadletters.triage.queues.queries.messages import MODELS, get_handler
-from queues import hooks, wakeups
+from queues import hooks
 from queues.core.dead_letters import CONNECTOR_PREFIX, RecoveryAttempt
 from queues.core.outcomes import FailureReason, OutcomeKind
 from queues.core.registry import AfterDeath, Handler
@@ -25,6 +25,7 @@ from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store import controls
 from queues.store.controls import RunNowResult, StopResult
+from queues.workers import wakeups
 
 MAX_REASON_LENGTH = 2_000
 

@@ -45,9 +45,9 @@ from deadletters.web.common.http import get_referring_page, report_cancellation,
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
 from deadletters.web.recovery.forms import PatchForm, RunActionForm, StartForm
-from queues import heartbeat
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
+from queues.workers import heartbeat
 
 MAX_INLINE_PREVIEW = 2_000
 """The preview of a larger run loads after the page."""

@@ -9,7 +9,6 @@ from typing import Any
 from django.core.management.base import BaseCommand
 from django.db import Error, connection
 
-from queues import heartbeat
 from queues.conf import conf
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import SHORT_NAMES
@@ -18,6 +17,7 @@ from queues.drainer.threads import close_threads
 from queues.logs import get_logger
 from queues.store import partitions
 from queues.transports.kombu import close_all
+from queues.workers import heartbeat
 
 log = get_logger(__name__)
 

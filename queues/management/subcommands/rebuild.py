@@ -11,7 +11,6 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 from tqdm import tqdm
 
-from queues import heartbeat
 from queues.core.messages import stream_uuid
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES, Queue
@@ -23,6 +22,7 @@ from queues.perspectives import catch_up, rebuild, subscribe
 from queues.perspectives.rebuild import RebuildError
 from queues.perspectives.subscriptions import find_perspective
 from queues.store import claims
+from queues.workers import heartbeat
 
 PATIENCE_SECONDS = 60
 """How long the command waits without any progress, before it leaves the rest to the workers."""

@@ -7,8 +7,8 @@ import pytest
 
 from deadletters.connectors import ConnectorError
 from deadletters.models import ConnectorState, DeadLetter, OperatorAction
-from queues import periodic
 from queues.tasks import tick
+from queues.upkeep import periodic
 from tests.support import shell
 from tests.support.connectors import build_message, recover_and_drain
 from tests.support.factories import create_user

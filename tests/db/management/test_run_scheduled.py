@@ -9,9 +9,11 @@ from django.utils import timezone
 from deadletters.base import permissions
 from deadletters.connectors import ConnectorError
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
-from queues import handles, heartbeat, periodic
+from queues import handles
 from queues.core.sources import SOURCES
 from queues.models import ServiceInstance
+from queues.upkeep import periodic
+from queues.workers import heartbeat
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.queued import create_message

@@ -53,7 +53,7 @@ def client(settings, monkeypatch, transactional_db):
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", True)
     sent_wakeups.clear()
     wakeup_counts_in_view.clear()
-    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: sent_wakeups.append(wakeup.task))
+    monkeypatch.setattr("queues.workers.wakeups.send", lambda wakeup: sent_wakeups.append(wakeup.task))
     return Client(raise_request_exception=False)
 
 

@@ -272,7 +272,7 @@ def test_dead_lettering_wakes_the_inbox(received, monkeypatch):
     register_failing_handler(lambda message: ValueError("boom"))
     send(TYPE, {})
     woken = []
-    monkeypatch.setattr("queues.wakeups.send", woken.append)
+    monkeypatch.setattr("queues.workers.wakeups.send", woken.append)
     drain("wh_inbox")
 
     assert [wakeup.args for wakeup in woken] == [("wh_inbox",)]

@@ -30,7 +30,7 @@ from queues.models import InboxMessage, OutboxMessage, StoredEvent
 @pytest.fixture
 def wakeups(monkeypatch):
     sent = []
-    monkeypatch.setattr("queues.wakeups.send", sent.append)
+    monkeypatch.setattr("queues.workers.wakeups.send", sent.append)
     return sent
 
 

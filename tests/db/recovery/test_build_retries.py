@@ -17,8 +17,9 @@ from deadletters.models import (
 from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
-from queues import Terminal, handles, heartbeat
+from queues import Terminal, handles
 from queues.models import InboxMessage
+from queues.workers import heartbeat
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.rows import send_numbers

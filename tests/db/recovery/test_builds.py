@@ -12,10 +12,11 @@ from structlog.testing import capture_logs
 from deadletters.models import Disposition, FailureGroup, Generation, GroupFingerprint, RecoveryRun, RecoveryStatus
 from deadletters.recovery import builds, services
 from deadletters.recovery.queries import build_retries
-from queues import handles, heartbeat
+from queues import handles
 from queues.conf import UNVERSIONED, conf
 from queues.core.registry import registry
 from queues.models import ServiceInstance
+from queues.workers import heartbeat
 from tests.support.claims import report_worker
 from tests.support.factories import create_letter, create_run
 from tests.support.locking import run_concurrently

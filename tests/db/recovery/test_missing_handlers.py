@@ -10,9 +10,9 @@ from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPo
 from deadletters.recovery import builds, missing_handlers
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
-from queues import heartbeat
 from queues.core.sources import INBOX, PERSPECTIVES, Queue
 from queues.models import ServiceInstance
+from queues.workers import heartbeat
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.sources import PERSPECTIVE, create_driver

@@ -42,7 +42,7 @@ from queues import Delay, Terminal, append_event, handles, on_dead_letter, send
 from queues.core.outcomes import Cause
 from queues.core.sources import PERSPECTIVES
 from queues.models import InboxMessage
-from queues.schedule import create_database_entries
+from queues.workers.schedule import create_database_entries
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.draining import drain

@@ -9,9 +9,9 @@ import pytest
 from deadletters import bootstrap, tasks
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.models import DeadLetter, RecoveryStatus
-from queues import periodic
 from queues.core.outcomes import Cause
 from queues.core.sources import OUTBOX
+from queues.upkeep import periodic
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 from tests.support.notifications import receive_mail, receive_webhooks

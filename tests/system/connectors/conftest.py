@@ -10,7 +10,7 @@ from django.contrib.auth.models import User
 
 from deadletters.connectors import Connector
 from deadletters.connectors.registry import get_connector
-from queues import circuits
+from queues.workers import circuits
 from tests.support.connector_sources import (
     CelerySource,
     FolderSource,

@@ -26,12 +26,12 @@ from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus, SourceWorker
 from deadletters.triage.letters import services
-from queues import circuits
 from queues.conf import conf as queues_conf
 from queues.core.outcomes import FailureReason
 from queues.models import OutboxMessage, ServiceInstance
 from queues.store.workers import save_heartbeat
-from queues.wakeups import DRAIN_TASK
+from queues.workers import circuits
+from queues.workers.wakeups import DRAIN_TASK
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain
 from tests.support.urls import get_url

@@ -20,10 +20,11 @@ from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.kafka import reader
 from deadletters.connectors.registry import get_connector
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
-from queues import circuits, publish
+from queues import publish
 from queues.core.exceptions import NotReady, Unpublishable
 from queues.models import OutboxMessage
 from queues.transports import kafka as transport
+from queues.workers import circuits
 from tests.support.connectors import import_from_source, recover_and_drain
 from tests.support.draining import drain
 from tests.support.html import select

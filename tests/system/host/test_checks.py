@@ -207,7 +207,7 @@ def test_deploy_check_lists_the_missing_database_options(monkeypatch, host):
 @pytest.mark.parametrize(("scheme", "option"), [("rediss", "socket_timeout"), ("pyamqp", "read_timeout")])
 def test_deploy_check_lists_the_missing_broker_options(monkeypatch, scheme, option):
     celery = Celery(set_as_current=False, fixups=[])
-    monkeypatch.setattr("queues.checks.current_app", celery)
+    monkeypatch.setattr("queues.setup.checks.current_app", celery)
     monkeypatch.setenv("CELERY_BROKER_URL", f"{scheme}://broker.example")
 
     celery.conf.broker_transport_options = read_hint("queues.W014")

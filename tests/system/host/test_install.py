@@ -46,7 +46,8 @@ def test_documented_settings_serve_the_dashboard(host):
 def test_beat_polls_without_django_celery_beat(host):
     host.append("shop/handlers.py", FAILING_HANDLER)
     host.evaluate("""
-        from queues import send, wakeups
+        from queues import send
+        from queues.workers import wakeups
         from mysite import celery_app
 
         send("shop.ChargeCard", {})

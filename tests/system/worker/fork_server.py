@@ -77,7 +77,7 @@ def run_command(request: dict[str, Any]) -> NoReturn:
         traceback.print_exc()
         status = 1
     # `os._exit` skips the exit handlers, which would also delete files of the fork server.
-    import_module("queues.wakeups").flush(timeout=10)
+    import_module("queues.workers.wakeups").flush(timeout=10)
     connections.close_all()
     sys.stdout.flush()
     os._exit(status)

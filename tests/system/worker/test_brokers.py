@@ -20,7 +20,7 @@ from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.valkey import SETTINGS
 from deadletters.triage.letters.services import recover
-from queues import NewMessage, circuits, publish
+from queues import NewMessage, publish
 from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady, PublishUnconfirmed
 from queues.core.outcomes import FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX
@@ -30,6 +30,7 @@ from queues.receiving import receive
 from queues.store.messages import insert_outgoing
 from queues.transports.consumers import open_consumer
 from queues.transports.kombu import KombuTransport, close_all
+from queues.workers import circuits
 from tests.support.brokers import build_outgoing, drop_replies
 from tests.support.draining import drain
 from tests.support.editing import edit

@@ -9,7 +9,7 @@ from django.urls import reverse
 
 from deadletters import urls
 from deadletters.models import OperatorAction
-from queues import wakeups
+from queues.workers import wakeups
 from tests.support.action_requests import DOWNLOADS, EXPORTS, REQUEST_BUILDERS, prepare_request
 from tests.support.changes import table_checksums
 from tests.support.factories import create_letter, create_user

@@ -15,9 +15,11 @@ from deadletters.models import RecoveryRun
 from deadletters.recovery import dispatcher, services
 from deadletters.reports import health, progress
 from deadletters.triage.groups import refingerprint
-from queues import handles, periodic, schedule
+from queues import handles
 from queues.drainer import drain_inline
 from queues.models import DueWork, ServiceInstance
+from queues.upkeep import periodic
+from queues.workers import schedule
 from tests.support.access_table import ACCESS_RULES
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector

@@ -21,9 +21,9 @@ from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStat
 from deadletters.models.run_reasons import ItemReason, StopReason, format_reason
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.triage.groups import rollup
-from queues import wakeups
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry, Destination, SourcePause
+from queues.workers import wakeups
 from tests.support import pseudolanguage
 from tests.support.action_requests import DOWNLOADS, EXPORTS, REQUEST_BUILDERS, prepare_request
 from tests.support.bulk import confirm, request_confirmation

@@ -14,7 +14,7 @@ TEXT_WITH_NUL = "back\x00up"
 
 @pytest.fixture(autouse=True)
 def _no_broker(monkeypatch):
-    monkeypatch.setattr("queues.wakeups.send", lambda _: None)
+    monkeypatch.setattr("queues.workers.wakeups.send", lambda _: None)
 
 
 def get_audit_reason(action):

@@ -8,8 +8,9 @@ from django.core.exceptions import PermissionDenied
 
 from deadletters.models import DeadLetter, Disposition, Note, OperatorAction, RecoveryStatus
 from deadletters.triage.letters import services
-from queues import handles, wakeups
+from queues import handles
 from queues.models import InboxMessage
+from queues.workers import wakeups
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_text, select

@@ -31,9 +31,10 @@ from deadletters.triage.groups import refingerprint
 from deadletters.triage.letters import services
 from deadletters.triage.letters.services.bulk import bulk_triage
 from deadletters.web.recovery import views as run_views
-from queues import Terminal, circuits
+from queues import Terminal
 from queues.core.exceptions import NotReady
 from queues.models import Destination, OutboxMessage
+from queues.workers import circuits
 from tests.support import shell
 from tests.support.admin_rows import admin_url
 from tests.support.api import APIClient

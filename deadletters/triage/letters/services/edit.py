@@ -17,6 +17,7 @@ from deadletters.base.exceptions import StaleChange, error_message, field_error
 from deadletters.base.labels import get_label
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
+from deadletters.common.json_text import dump_json
 from deadletters.connectors.frameworks import aws, dramatiq
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads import celery_tasks, editable_json
@@ -31,7 +32,6 @@ from deadletters.triage.letters.queries.detail import get_letter
 from deadletters.triage.letters.services.changes import clean_reason
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
-from queues.core.json_text import dump_json
 from queues.core.payloads import EncodedPayload, encode_bytes
 from queues.db import fetch_value
 from queues.models import Source

@@ -21,9 +21,9 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.queries import listing
 from deadletters.triage.letters.services.changes import clean_reason
-from queues import wakeups
 from queues.core.sources import SOURCES
 from queues.store.controls import database_now
+from queues.workers import wakeups
 
 MAX_PURGED = 1_000
 """Maximum number of letters deleted in one transaction."""

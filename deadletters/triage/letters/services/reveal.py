@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import authorize_letter
 from deadletters.base.exceptions import field_error
+from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls, excerpt_ends, truncate
 from deadletters.contents.payloads.hexdump import hexdump
 from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, mask_letter, select_json
@@ -20,7 +21,6 @@ from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.queries import versions
 from deadletters.triage.letters.queries.detail import get_letter
 from deadletters.triage.letters.services.changes import clean_reason
-from queues.core.json_text import dump_json
 from queues.masking.text import mask_text
 
 MAX_VALUE_LENGTH = 16_000

@@ -37,10 +37,10 @@ from deadletters.triage.letters.actions import (
 from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.reopening import mark_done_before
 from deadletters.triage.letters.services.changes import ChangeSet
-from queues import wakeups
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Source
+from queues.workers import wakeups
 
 _ACTION_BY_DISPOSITION: Mapping[object, str] = {
     action.values["operator_disposition"]: name

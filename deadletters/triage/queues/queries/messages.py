@@ -15,7 +15,6 @@ from deadletters.base.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
 from deadletters.triage.letters.queries.listing import match_perspective
 from deadletters.triage.queues.queries import pauses, perspectives
-from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import attempts_used
@@ -37,6 +36,7 @@ from queues.models import (
     Stream,
 )
 from queues.store.controls import database_now
+from queues.upkeep import stats
 
 MODELS: Mapping[str, type[Model]] = {
     Source.INBOX: InboxMessage,

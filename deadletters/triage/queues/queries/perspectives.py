@@ -6,10 +6,10 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from queues import renames
 from queues.models import Perspective, ServiceInstance, Stage, StoredEvent
 from queues.perspectives.missing import KnownHandlers, MissingSubscription, SubscriptionKind, find_missing_everywhere
 from queues.perspectives.status import State, Status, get_statuses
+from queues.workers import renames
 
 ATTENTION_STATES = (
     State.MISSING,

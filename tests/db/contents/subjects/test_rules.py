@@ -18,9 +18,10 @@ from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterS
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services
 from deadletters.triage.letters.store import move_manually
-from queues import Subject, attribute, handles, hooks, on_dead_letter, periodic, send
+from queues import Subject, attribute, handles, hooks, on_dead_letter, send
 from queues.db import fetch_all
 from queues.models import InboxMessage
+from queues.upkeep import periodic
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.draining import drain
 from tests.support.factories import create_letter

@@ -10,9 +10,10 @@ from django.db import connection
 from django.db.backends.signals import connection_created
 from django.db.models.functions import Now
 
-from queues import heartbeat, tasks
+from queues import tasks
 from queues.conf import conf
 from queues.models import ServiceInstance
+from queues.workers import heartbeat
 from tests.support.busy import call_every_second
 from tests.support.claims import report_worker
 from tests.support.sources import TYPE

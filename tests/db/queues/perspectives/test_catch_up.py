@@ -8,14 +8,14 @@ from django.core.management import call_command
 from django.core.serializers.base import DeserializedObject
 
 from queues import append_event, read_stream
-from queues.checks import check_subscriptions
 from queues.core.sources import PERSPECTIVES
 from queues.drainer import drain_inline
 from queues.models import PerspectiveSubscription, ServiceInstance, StoredEvent
 from queues.perspectives import catch_up
 from queues.perspectives.status import State
-from queues.polling import find_due_sources
+from queues.setup.checks import check_subscriptions
 from queues.testing import drain
+from queues.upkeep.polling import find_due_sources
 from tests.support.locking import open_connection
 from tests.support.read_models import REFUND, SALE, get_status, sell, sell_with_sql
 

@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from queues import handles, projects, rename_type
-from queues.checks import check_perspective_declarations
 from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
+from queues.setup.checks import check_perspective_declarations
 from tests.support.read_models import (
     SALE,
 )

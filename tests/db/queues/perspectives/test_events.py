@@ -143,7 +143,7 @@ def test_event_is_queued_only_for_subscribed_perspectives():
 @pytest.mark.django_db(transaction=True)
 def test_commit_sends_one_wakeup(monkeypatch):
     woken_sources = []
-    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken_sources.extend(wakeup.args))
+    monkeypatch.setattr("queues.workers.wakeups.send", lambda wakeup: woken_sources.extend(wakeup.args))
     with transaction.atomic():
         append_event("a", "test.Happened", 1)
         append_event("b", "test.Happened", 1)

@@ -7,9 +7,9 @@ import pytest
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Disposition
 from queues import Terminal, append_event, handles, on_dead_letter, send
-from queues.checks import check_subscriptions
 from queues.models import PerspectiveEvent
 from queues.perspectives.status import State
+from queues.setup.checks import check_subscriptions
 from queues.testing import drain
 from tests.support.read_models import REFUND, SALE, get_status, give_up, retire, sell
 from tests.support.triage import set_disposition

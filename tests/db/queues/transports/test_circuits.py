@@ -7,7 +7,7 @@ import pytest
 from django.db import transaction
 
 from deadletters.models import DeadLetter
-from queues import circuits, publish
+from queues import publish
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import FailureReason
 from queues.core.sources import OUTBOX
@@ -15,6 +15,7 @@ from queues.models import DeliveryLogEntry, Destination, InboxMessage, OutboxMes
 from queues.outbox import deliver
 from queues.store.circuits import DestinationStatus, update_circuits
 from queues.transports.inbox import InboxTransport
+from queues.workers import circuits
 from tests.support.brokers import build_outgoing
 from tests.support.draining import drain
 from tests.support.locking import run_concurrently

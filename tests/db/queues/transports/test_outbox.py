@@ -155,7 +155,7 @@ def test_rollback_publishes_nothing():
 @pytest.mark.django_db(transaction=True)
 def test_commit_wakes_outbox_then_inbox(monkeypatch):
     woken = []
-    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken.extend(wakeup.args))
+    monkeypatch.setattr("queues.workers.wakeups.send", lambda wakeup: woken.extend(wakeup.args))
     publish("test.Paid", 1, destination="orders")
     drain(OUTBOX)
 

@@ -9,11 +9,12 @@ from django.db import connection, transaction
 
 from deadletters.models import DeadLetter
 from deadletters.triage.queues import services
-from queues import handles, send, wakeups
+from queues import handles, send
 from queues.core.exceptions import LeaseLost
 from queues.core.sources import Queue
 from queues.models import InboxMessage, Stream
 from queues.store import controls
+from queues.workers import wakeups
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
 from tests.support.locking import run_concurrently, wait_for_lock_waiter

@@ -9,11 +9,12 @@ from django.db import connection
 
 from deadletters.models import DeadLetter, OperatorAction
 from deadletters.triage.queues import services
-from queues import Delay, handles, send, wakeups
+from queues import Delay, handles, send
 from queues.core.sources import STOPPED_UNTIL, Queue
 from queues.models import Stream
 from queues.store.claims import admit_streams
 from queues.store.controls import RunNowResult, StopResult
+from queues.workers import wakeups
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently

@@ -10,8 +10,9 @@ from django.utils import timezone
 from deadletters.base.exceptions import AlreadyPaused, error_field
 from deadletters.models import OperatorAction
 from deadletters.triage.queues import pauses, services
-from queues import handles, send, wakeups
+from queues import handles, send
 from queues.models import Destination, SourcePause, Stream
+from queues.workers import wakeups
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently

@@ -7,6 +7,7 @@ from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.editable_json import (
     MAX_COMPARED_LINES,
     diff_lines,
@@ -16,7 +17,6 @@ from deadletters.contents.payloads.editable_json import (
     parse,
     restore_secrets,
 )
-from queues.core.json_text import dump_json
 from queues.masking.text import MASK
 
 JSON = st.recursive(

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from deadletters.common.json_text import MAX_DEPTH
 from deadletters.common.text import excerpt, excerpt_ends, truncate
 from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
-from queues.core.json_text import MAX_DEPTH
 from queues.masking.documents import mask
 from queues.masking.text import MASK, TOO_COMPLEX, Budget, is_secret, mask_and_truncate, mask_subject, mask_text
 

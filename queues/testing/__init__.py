@@ -1,4 +1,7 @@
-"""Helpers for testing a project's handlers, projections and dead-letter hooks."""
+"""Helpers for testing a project's handlers, projections and dead-letter hooks.
+
+The public names are in this file. The `replay` command also uses `replaying` and `rollback`.
+"""
 
 import json
 from collections.abc import Mapping
@@ -20,10 +23,10 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import decode_payload, encode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
-from queues.flows import FlowReport as FlowReport
-from queues.flows import Published as Published
-from queues.flows import drain as drain
-from queues.replay import prepare_replay
+from queues.testing.flows import FlowReport as FlowReport
+from queues.testing.flows import Published as Published
+from queues.testing.flows import drain as drain
+from queues.testing.replaying import prepare_replay
 
 
 def run(

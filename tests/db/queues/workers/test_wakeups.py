@@ -7,9 +7,10 @@ import pytest
 from django.db import transaction
 from kombu.exceptions import OperationalError
 
-from queues import send, wakeups
+from queues import send
 from queues.core.sources import INBOX, OUTBOX
 from queues.models import InboxMessage
+from queues.workers import wakeups
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

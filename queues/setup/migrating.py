@@ -18,8 +18,9 @@ from django.db.migrations.state import ProjectState
 from django.dispatch import Signal
 from psycopg import errors
 
-from queues import definitions, schedule
 from queues.routers import APP_LABELS
+from queues.setup import definitions
+from queues.workers import schedule
 
 LOCK_TIMEOUT_SECONDS = 5
 DEPENDENTS_ADVICE = "Save the definitions of these objects of yours, and drop them"

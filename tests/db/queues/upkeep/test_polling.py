@@ -8,14 +8,15 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.models import F
 from django.db.models.functions import Now
 
-from queues import append_event, handles, polling, projects, publish, send, tasks
+from queues import append_event, handles, projects, publish, send, tasks
 from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.drainer import DrainReport
 from queues.drainer.threads import Threads
 from queues.models import Destination, InboxMessage, PendingWakeup, ServiceInstance, SourcePause
 from queues.perspectives import subscribe
-from queues.polling import find_due_sources
+from queues.upkeep import polling
+from queues.upkeep.polling import find_due_sources
 from tests.support.queued import create_worker
 
 pytestmark = pytest.mark.django_db
@@ -31,7 +32,7 @@ def handler(handlers):
 @pytest.fixture
 def sent(monkeypatch):
     wakeups = []
-    monkeypatch.setattr("queues.wakeups.send", wakeups.append)
+    monkeypatch.setattr("queues.workers.wakeups.send", wakeups.append)
     return wakeups
 
 

@@ -2,11 +2,14 @@
 
 from typing import Any
 
-from queues import definitions, hooks, periodic, schedule
+from queues import hooks
 from queues.conf import conf
-from queues.migrating import has_table, is_migrated, update_definitions
 from queues.perspectives import subscriptions
+from queues.setup import definitions
+from queues.setup.migrating import has_table, is_migrated, update_definitions
 from queues.store import partitions
+from queues.upkeep import periodic
+from queues.workers import schedule
 
 
 def after_migrate(using: str, **_: Any) -> None:

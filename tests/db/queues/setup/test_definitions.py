@@ -6,7 +6,7 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 
-from queues import definitions, migrating
+from queues.setup import definitions, migrating
 from queues.sql import render_definitions
 from tests.support.locking import lock_table, open_connection
 

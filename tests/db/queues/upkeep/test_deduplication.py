@@ -5,9 +5,10 @@ import uuid
 import pytest
 
 from deadletters.models import DeadLetter
-from queues import Terminal, deduplication, handles, send
+from queues import Terminal, handles, send
 from queues.models import SeenMessage
 from queues.tasks import cleanup
+from queues.upkeep import deduplication
 from tests.support.draining import drain
 
 pytestmark = pytest.mark.django_db

@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from deadletters.common.text import join_pointer as join_pointer
-
 MAX_DEPTH = 150
 """The deepest nesting that is read. This exceeds the default limit for payloads."""
 

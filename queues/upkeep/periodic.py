@@ -18,12 +18,12 @@ from django.db import Error, connection, connections
 from django.db.models import Case, F, Q, Value, When
 from django.db.models.functions import Now
 
-from queues import schedule, wakeups
 from queues.conf import conf
 from queues.db import use_unpooled_connection
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
+from queues.workers import schedule, wakeups
 
 log = get_logger(__name__)
 

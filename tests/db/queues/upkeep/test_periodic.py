@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 from django.db.models.functions import Now
 
-from queues import periodic
 from queues.models import DueWork
-from queues.periodic import Work
+from queues.upkeep import periodic
+from queues.upkeep.periodic import Work
 from tests.support.workers import TIMEOUT, eventually, expire_leases
 
 pytestmark = pytest.mark.django_db

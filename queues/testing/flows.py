@@ -7,7 +7,6 @@ from typing import Any, ClassVar, NamedTuple
 
 from django.db.models import F, Min, OuterRef, QuerySet, Subquery
 
-from queues import wakeups
 from queues.conf import conf
 from queues.core.payloads import decode_payload
 from queues.core.registry import registry
@@ -18,6 +17,7 @@ from queues.perspectives.missing import load_subscribed_types
 from queues.store.controls import database_now
 from queues.transports import routes
 from queues.transports.base import OutgoingMessage
+from queues.workers import wakeups
 
 
 @dataclass(frozen=True, kw_only=True)

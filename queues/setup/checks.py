@@ -21,15 +21,15 @@ from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeout
 from queues.conf import REMOVED_SETTINGS, UNVERSIONED, conf, dead_letter_store
 from queues.core.registry import registry as handlers
 from queues.db import get_missing_options
-from queues.definitions import get_app_labels
-from queues.migrating import describe_drift, is_migrated, reject_old_database
 from queues.models import Perspective, Stage
 from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
 from queues.perspectives.subscriptions import find_reused_names
 from queues.routers import APP_LABELS
-from queues.schedule import get_entries
+from queues.setup.definitions import get_app_labels
+from queues.setup.migrating import describe_drift, is_migrated, reject_old_database
 from queues.store import partitions
-from queues.wakeups import DRAIN_WAKEUPS
+from queues.workers.schedule import get_entries
+from queues.workers.wakeups import DRAIN_WAKEUPS
 
 MIN_POSTGRESQL_VERSION = 15
 

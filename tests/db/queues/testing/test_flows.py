@@ -7,11 +7,12 @@ import pytest
 from celery import Celery
 
 from deadletters.connectors.transport import ConnectorTransport
-from queues import Delay, append_event, handles, perspectives, projects, publish, send, testing, wakeups
+from queues import Delay, append_event, handles, perspectives, projects, publish, send, testing
 from queues.core.sources import INBOX, OUTBOX, STOPPED_UNTIL
 from queues.models import InboxMessage, OutboxMessage, PerspectiveSubscription, SourcePause
 from queues.store import controls
 from queues.transports.routes import get_transport
+from queues.workers import wakeups
 from tests.support import draining
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]

@@ -5,13 +5,13 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import cache
 
-from queues import heartbeat, wakeups
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.registry import registry
 from queues.core.sources import OUTBOX, Queue
 from queues.db import execute, fetch_all
 from queues.models import PendingWakeup, ServiceInstance
+from queues.workers import heartbeat, wakeups
 
 MAX_RESEND_DELAY = timedelta(minutes=5)
 
