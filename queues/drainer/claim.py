@@ -3,7 +3,6 @@
 import math
 import time
 from collections import defaultdict
-from dataclasses import dataclass, field
 from functools import cache, partial
 from pathlib import Path
 from uuid import uuid4
@@ -14,53 +13,13 @@ from queues.conf import conf
 from queues.core import tuning
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import ClaimJournal
-from queues.drainer.delivery import Delivery, Result
-from queues.drainer.lanes import Lane
+from queues.drainer.delivery import Delivery
+from queues.drainer.lanes import Claim, Job, Lane
 from queues.logs import get_logger
 from queues.store.claims import ClaimKind, Lease
 from queues.workers import heartbeat
 
 log = get_logger(__name__)
-
-
-@dataclass(eq=False)
-class Claim:
-    """The messages that were claimed under one lease.
-
-    Attributes:
-        claimed_at: The `time.monotonic()` value at the time of the claim.
-        start_by: The `time.monotonic()` value after which messages that have not started are released.
-        renew_at: The `time.monotonic()` value at which the lease is next renewed.
-        jobs: The jobs whose messages have not all been recorded or released yet.
-        is_abandoned: The process is about to release the unstarted messages and exit, so none may start.
-    """
-
-    lane: Lane
-    lease: Lease
-    journal: ClaimJournal
-    claimed_at: float
-    start_by: float
-    renew_at: float
-    jobs: set["Job"] = field(default_factory=set)
-    is_abandoned: bool = False
-
-
-@dataclass(slots=True, eq=False)
-class Job:
-    """Messages that one worker thread executes in order: a single message, part of a stream, or a commit batch.
-
-    Attributes:
-        run_alone: Nothing else may run in the process meanwhile, because the message may have caused a crash.
-        recorded: Results that have been saved.
-        unsaved: Results that the worker leaves to the drain loop: the success of a non-atomic handler, which is saved
-            together with others, and anything that the worker could not save.
-    """
-
-    claim: Claim
-    deliveries: list[Delivery]
-    run_alone: bool = False
-    recorded: list[Result] = field(default_factory=list)
-    unsaved: list[Result] = field(default_factory=list)
 
 
 def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, journal_directory: Path) -> list[Job]:

@@ -14,10 +14,10 @@ from queues.core import calling, tuning
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import counts, dispatch, record
-from queues.drainer.claim import Job
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result
+from queues.drainer.lanes import Job
 from queues.logs import get_logger
 
 log = get_logger(__name__)

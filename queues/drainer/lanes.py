@@ -1,19 +1,20 @@
-"""Lanes: the message types, destinations and perspectives that a drainer schedules independently of each other."""
+"""The state of a drain: its lanes, the claims of each lane, and the jobs of each claim.
+
+A lane is a message type, destination or perspective. A drainer schedules its lanes independently of each other.
+"""
 
 from collections import deque
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from queues.conf import conf
 from queues.core import tuning
 from queues.core.registry import Handler
 from queues.core.sources import Queue
-from queues.store.claims import ClaimedMessage, ClaimKind
-
-if TYPE_CHECKING:
-    from queues.drainer.claim import Job
+from queues.drainer.crash_journal import ClaimJournal
+from queues.drainer.delivery import Delivery, Result
+from queues.store.claims import ClaimedMessage, ClaimKind, Lease
 
 PREFETCH_SECONDS = 0.2
 """A lane claims no more than it expects to start within this time. The rest is left to other drainers."""
@@ -74,3 +75,43 @@ class Lane:
         waiting = sum(len(job.deliveries) for job in self.ready.copy())
         # Refilling at the halfway point keeps the workers busy with few claims.
         return min(target - waiting, tuning.CLAIM_BATCH) if waiting <= target // 2 else 0
+
+
+@dataclass(eq=False)
+class Claim:
+    """The messages that were claimed under one lease.
+
+    Attributes:
+        claimed_at: The `time.monotonic()` value at the time of the claim.
+        start_by: The `time.monotonic()` value after which messages that have not started are released.
+        renew_at: The `time.monotonic()` value at which the lease is next renewed.
+        jobs: The jobs whose messages have not all been recorded or released yet.
+        is_abandoned: The process is about to release the unstarted messages and exit, so none may start.
+    """
+
+    lane: Lane
+    lease: Lease
+    journal: ClaimJournal
+    claimed_at: float
+    start_by: float
+    renew_at: float
+    jobs: set["Job"] = field(default_factory=set)
+    is_abandoned: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """Messages that one worker thread executes in order: a single message, part of a stream, or a commit batch.
+
+    Attributes:
+        run_alone: Nothing else may run in the process meanwhile, because the message may have caused a crash.
+        recorded: Results that have been saved.
+        unsaved: Results that the worker leaves to the drain loop: the success of a non-atomic handler, which is saved
+            together with others, and anything that the worker could not save.
+    """
+
+    claim: Claim
+    deliveries: list[Delivery]
+    run_alone: bool = False
+    recorded: list[Result] = field(default_factory=list)
+    unsaved: list[Result] = field(default_factory=list)

@@ -19,14 +19,14 @@ from queues.core import tuning
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.drainer import dispatch, record, watchdog
-from queues.drainer.claim import Claim, Job, claim_jobs
+from queues.drainer.claim import claim_jobs
 from queues.drainer.counts import HandlerCounter
 from queues.drainer.crash_journal import State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, release_unknown_claims
 from queues.drainer.database import Session, build_reset_sql, get_server_start
 from queues.drainer.delivery import Result
 from queues.drainer.execute import JobRunner
-from queues.drainer.lanes import Lane
+from queues.drainer.lanes import Claim, Job, Lane
 from queues.drainer.threads import Threads, get_threads
 from queues.logs import get_logger
 from queues.perspectives import catch_up

@@ -9,10 +9,10 @@ from typing import NoReturn
 
 from queues.conf import conf
 from queues.drainer import dispatch
-from queues.drainer.claim import Claim
 from queues.drainer.crash_journal import State
 from queues.drainer.crash_recovery import recover_journal
 from queues.drainer.delivery import Delivery
+from queues.drainer.lanes import Claim
 from queues.drainer.threads import get_threads
 from queues.logs import get_logger
 from queues.workers import heartbeat
