@@ -35,7 +35,7 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     Operations are added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
 
     Raises:
-        CommandError: The database is older than version 0.1.0, or has conflicting tables.
+        CommandError: The database is older than version 0.3.0, or has conflicting tables.
     """
     connection = connections[using]
     reject_old_database(using)
@@ -65,13 +65,13 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
 
 
 def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
-    """Raise `CommandError` if one of our apps has been migrated, but not as far as version 0.1.0."""
+    """Raise `CommandError` if one of our apps has been migrated, but not as far as version 0.3.0."""
     applied = _list_applied(using)
     started = {app_label for app_label, _name in applied}
     if any(baseline[0] in started and baseline not in applied for baseline in _load_baselines()):
         raise CommandError(
-            f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.1.0. Nothing was "
-            "changed. Upgrade through commit 10e71619: install that commit, follow its upgrade notes and run "
+            f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.3.0. Nothing was "
+            "changed. Upgrade through commit 34b8d872: install that commit, follow its upgrade notes and run "
             "`migrate`. Then install this version and migrate again."
         )
 
@@ -274,7 +274,7 @@ def _list_applied(using: str) -> set[tuple[str, str]]:
 
 
 def _load_baselines() -> dict[tuple[str, str], set[tuple[str, str]]]:
-    """Map the squashed migration of each of our apps to the migrations of version 0.1.0 that it replaces."""
+    """Map the squashed migration of each of our apps to the migrations of version 0.3.0 that it replaces."""
     return {
         (app_label, name): set(import_module(f"{app.name}.migrations.{name}").Migration.replaces)
         for app in apps.get_app_configs()

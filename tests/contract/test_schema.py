@@ -1,6 +1,7 @@
 """Migrations, database object names, constraints and storage settings."""
 
 import re
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -17,10 +18,10 @@ from queues.core.sources import Queue
 from queues.sql import WORK_TABLES
 from tests.support.claims import claim_messages
 from tests.support.factories import create_letter
-from tests.support.protocol import RemoteWorker
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/lifecycle/sql/*/*.sql")))
+BASELINE = import_module("deadletters.migrations.0001_squashed_0048").Migration
 OTHER_APPS = "^((auth|django|deadletters_demo|knox|account|mfa|socialaccount)_|unique_(primary_email|authenticator))"
 """Matches the database objects of Django, django-allauth, django-rest-knox and the demo."""
 
@@ -33,7 +34,7 @@ def fetch_all(statement, *arguments):
 
 @pytest.mark.parametrize("package", [queues.sql, deadletters.lifecycle.sql], ids=lambda package: package.__name__)
 def test_every_sql_file_is_installed(package):
-    assert sorted(package.FILES) == sorted(path.name for path in package.SQL_DIR.glob("*.sql"))
+    assert sorted(package.SQL_DIR / name for name in package.FILES) == sorted(package.SQL_DIR.rglob("*.sql"))
 
 
 def get_object_names():
@@ -80,8 +81,9 @@ def test_migrations_are_reversible(target):
     ("app_label", "names"),
     [
         ("queues", ["0001_tables"]),
-        ("queues", ["0001_initial", "0002_functions"]),
+        ("queues", ["0001_initial", "0002_functions", "0003_due_work", "0001_squashed_0003"]),
         ("deadletters", ["0001_initial"]),
+        ("deadletters", [name for _app_label, name in BASELINE.replaces[:-1]]),
         ("deadletters_accounts", ["0001_initial"]),
     ],
 )
@@ -93,9 +95,9 @@ def test_database_older_than_the_baseline_is_refused_before_any_change(app_label
         recorder.record_applied(app_label, name)
     before = set(recorder.applied_migrations())
 
-    with pytest.raises(CommandError, match="10e71619"):
+    with pytest.raises(CommandError, match="34b8d872"):
         call_command("migrate", skip_checks=True, verbosity=0)
-    with pytest.raises(CommandError, match=r"queues\.E007.*10e71619"):
+    with pytest.raises(CommandError, match=r"queues\.E007.*34b8d872"):
         call_command("check", databases=["default"], tags=["database"])
 
     assert set(recorder.applied_migrations()) == before
@@ -237,17 +239,3 @@ def test_delta_tables_force_vacuum_index_cleanup(table):
     assert ("vacuum_index_cleanup=on",) in fetch_all(
         f"SELECT unnest(reloptions) FROM pg_class WHERE relname = '{table}'"
     )
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.slow
-def test_warnings_survive_migrating_backwards_and_forwards():
-    letter = RemoteWorker().fail(warnings=["It may have charged."], warning_codes=["may_have_run"])
-    try:
-        call_command("migrate", "deadletters", "0036", verbosity=0)
-        letter.refresh_from_db(fields=["origin"])
-    finally:
-        call_command("migrate", verbosity=0)
-
-    assert letter.origin.get("warnings") == letter.get_warnings() == ["It may have charged."]
-    assert letter.needs_acknowledgement()

@@ -1,10 +1,7 @@
 """An installation that has never had an alert rule gets rules for its default channel."""
 
-from importlib import import_module
-
 import pytest
 from django.apps import apps
-from django.db import connection
 
 from deadletters import bootstrap, tasks
 from deadletters.models import AlertRule
@@ -39,25 +36,6 @@ def test_a_channel_that_is_added_later_needs_no_migrate(settings):
     tasks.check_alerts()
 
     assert AlertRule.objects.count() == 5
-
-
-@pytest.mark.parametrize("kinds", [["new_group", "regression", "run_stopped"], ["new_group"]])
-def test_upgrade_gives_episodes_only_to_the_default_rules_and_can_be_undone(kinds):
-    for kind in kinds:
-        AlertRule.objects.create(kind=kind, channel="default")
-    AlertRule.objects.create(kind="run_stopped", channel="pager", source="billing")
-    added = AlertRule.objects.filter(pk__gt=AlertRule.objects.latest("pk").pk).order_by("kind")
-    holds = import_module("deadletters.migrations.0038_convert_letters")
-    episodes = import_module("deadletters.migrations.0044_episodes")
-
-    holds.add_hold_rules(apps, connection.schema_editor())
-    episodes.add_episode_rules(apps, connection.schema_editor())
-    expected = [("episode", "default", ""), ("needs_person", "pager", "billing")]
-    assert list(added.values_list("kind", "channel", "source")) == expected
-
-    episodes.restore_hold_rules(apps, connection.schema_editor())
-    holds.delete_hold_rules(apps, connection.schema_editor())
-    assert not added.exists()
 
 
 def test_deleted_rules_do_not_return(migrate):

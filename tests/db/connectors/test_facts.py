@@ -5,8 +5,6 @@ import json
 from io import BytesIO
 
 import pytest
-from django.db import connection
-from django.db.migrations.loader import MigrationLoader
 
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.connectors.importing.records import parse_record
@@ -92,24 +90,6 @@ def test_records_of_an_older_client_are_completed():
 
         assert (task.reason, task.failure_reason, task.message_format) == (name, reason, "celery")
         assert (other.reason, other.message_format) == (reason, "")
-
-
-def test_migration_completes_letters_and_occurrences():
-    letters = {name: create_old_letter(*values) for name, values in OLD_FAILURES.items()}
-    broker_task = create_old_letter(*OLD_FAILURES["rejected"], side="broker")
-    unsent = create_old_letter("Celery", 5, 3, "OSError", cause="attempts_exhausted", imported_from="celery@a")
-    others = [create_old_letter("Whizbang", 5, 3, "OSError"), create_letter(failure_reason=5)]
-    migrations = MigrationLoader(None).disk_migrations
-    (migration,) = (migrations[key] for key in migrations if key[1].endswith("_source_reasons"))
-
-    migration.operations[-1].code(None, connection.schema_editor())
-
-    for name, letter in letters.items():
-        assert get_reasons(letter) == (name, [name])
-        assert letter.is_celery_task == (letter.origin["label"] == "Celery")
-    assert [get_reasons(letter) for letter in (unsent, *others)] == [(None, [None])] * 3
-    assert (unsent.is_celery_task, unsent.worker_name) == (True, "celery@a")
-    assert DeadLetter.objects.get(pk=broker_task.pk).is_celery_task
 
 
 @pytest.mark.parametrize(("is_old", "reason"), [(True, "worker_lost"), (False, None)])

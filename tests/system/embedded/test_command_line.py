@@ -271,20 +271,21 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
     wait_until(lambda: not [*processes.find_orphans(data), *server_pids(data)], "everything stops")
 
 
-@pytest.mark.parametrize(("migration", "advice"), [("0001_initial", "10e71619"), ("9999_future", "newer version")])
+@pytest.mark.parametrize(("migration", "advice"), [("0001_initial", "34b8d872"), ("9999_future", "newer version")])
 @pytest.mark.slow
 def test_run_refuses_a_database_of_another_version(start: Starter, migration: str, advice: str) -> None:
     def psql(command: str) -> str:
         return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" -c "$0"', command))
 
-    names = [migration, "0001_squashed_0003"] if advice == "newer version" else [migration]
+    names = [migration, "0001_squashed_0004"] if advice == "newer version" else [migration]
     rows = ", ".join(f"(1, 'queues', '{name}', now())" for name in names)
     psql(f"CREATE TABLE django_migrations (id, app, name, applied) AS VALUES {rows}")
 
     process = start("run")
 
     (line,) = read_output(process).splitlines()
-    assert (process.returncode, advice in line) == (1, True)
+    assert process.returncode == 1
+    assert advice in line
     assert psql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == "django_migrations\n"
 
 

@@ -1,7 +1,6 @@
 """Policies that select an error class and code."""
 
 import json
-from importlib import import_module
 from uuid import uuid4
 
 import pytest
@@ -16,7 +15,7 @@ from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun, Recovery
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups.refingerprint import update_groups
 from queues.core.outcomes import FailureReason
-from queues.db import execute, fetch_all, fetch_value
+from queues.db import fetch_all, fetch_value
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.protocol import RemoteWorker, acknowledgement, failure
 from tests.support.rows import insert_row
@@ -221,15 +220,3 @@ def test_removing_a_source_withdraws_its_declarations(admin_user):
     remove_source(user=admin_user, name="billing")
 
     assert not RecoveryPolicy.objects.filter(is_safe_to_repeat=True).exists()
-
-
-def test_migrating_backwards_opts_in_no_error():
-    opt_in(message_type="sms.send", error_class="OSError")
-    opt_in(message_type="mail.send")
-    opt_in(is_safe_to_repeat=True)
-    opt_out(message_type="billing.*", error_class=DECLINED)
-
-    execute(import_module("deadletters.migrations.0040_error_policies").REMOVE_ERROR_POLICIES, [])
-
-    policies = RecoveryPolicy.objects.exclude(message_type="").values_list("message_type", "is_automatic")
-    assert dict(policies) == {"mail.send": True, "billing.charge": False}

@@ -1,22 +1,21 @@
-"""Groups of release 0.2.0 keep their triage when revised rules split or join them."""
+"""Groups keep their triage when an upgrade revises the rules of fingerprints, and so splits or joins them."""
 
 from contextlib import contextmanager
 from datetime import timedelta
-from importlib import import_module
 from uuid import uuid4
 
 import pytest
 from django.utils import timezone
 
+from deadletters.alerts.services import check_rules
 from deadletters.contents.errors import codes, fingerprints
-from deadletters.models import AlertRule, Disposition, FailureGroup, RecoveryPolicy
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, GroupFingerprint, RecoveryPolicy
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups.services import change_group
-from queues.db import execute
 from tests.support.failing_lines import format_error
 from tests.support.grouping import get_letter_group
 from tests.support.protocol import RemoteWorker
-from tests.system.host.upgraded_groups import get_alerts, get_decisions
 
 pytestmark = pytest.mark.django_db
 
@@ -35,6 +34,17 @@ def fail():
     return report
 
 
+def get_alerts():
+    titles = []
+    _notified, failed = check_rules(lambda _channel, notification: titles.append(notification.title))
+    assert not failed
+    return titles
+
+
+def get_decisions(letters):
+    return [row.decision.value for row in decide([letter.pk for letter in letters], now=timezone.now()).values()]
+
+
 @contextmanager
 def before_upgrade():
     with pytest.MonkeyPatch.context() as patch:
@@ -42,7 +52,11 @@ def before_upgrade():
         for module in (codes, fingerprints):
             patch.setattr(module, "remove_identifier", lambda exception: exception)
         yield
-    execute(import_module("deadletters.migrations.0043_revised_fingerprints").MARK_REVISED)
+    # The migration that comes with such a change marks the fingerprints that it may affect.
+    affected = DeadLetter.objects.filter(error_text__regex="pydantic|UnknownProduct").values("error_fingerprint")
+    revised = GroupFingerprint.objects.filter(fingerprint__in=affected)
+    revised.update(is_revised=True)
+    FailureGroup.objects.filter(pk__in=revised.values("group")).update(upgraded_at=timezone.now())
 
 
 @pytest.mark.parametrize("decision", ["group_held", "muted"])
@@ -66,7 +80,8 @@ def test_no_letter_escapes_a_hold_or_mute(
     assert set(get_decisions(new)) == {"awaits_group"}
     refingerprint.update_groups()
 
-    assert (len(urls), FailureGroup.objects.count()) == (groups_before, groups_after)
+    assert len(urls) == groups_before
+    assert FailureGroup.objects.count() == groups_after
     assert set(get_decisions([*old, *new])) == {decision}
     assert get_letter_group(old[-1]) == get_letter_group(new[0])
     assert sum(FailureGroup.objects.values_list("letters", flat=True)) == 5

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
-from deadletters.common.json_text import JSONReader, dump_json, join_pointer
-from deadletters.common.text import truncate
+from deadletters.common.json_text import JSONReader, dump_json
+from deadletters.common.text import join_pointer, truncate
 from queues.masking import documents as masking
 from queues.masking.documents import MAX_CHARACTERS, MAX_VALUES, mask, mask_json
 from queues.masking.text import MASK

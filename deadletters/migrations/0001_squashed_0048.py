@@ -1,10 +1,13 @@
-"""Create the tables of version 0.1.0."""
+"""Create the tables of version 0.3.0."""
+
+import datetime
 
 import django.contrib.postgres.fields
 import django.contrib.postgres.functions
 import django.contrib.postgres.indexes
 import django.core.validators
 import django.db.models.deletion
+import django.db.models.functions.comparison
 import django.db.models.functions.datetime
 import django.db.models.functions.text
 import django.db.models.lookups
@@ -48,7 +51,7 @@ END $$;
 
 
 class Migration(migrations.Migration):
-    # Keep this list: it identifies a database of version 0.1.0.
+    # Keep this list: it identifies a database of version 0.3.0, and a project's migrations may depend on these.
     replaces = [
         ("deadletters", "0001_initial"),
         ("deadletters", "0002_functions"),
@@ -72,12 +75,39 @@ class Migration(migrations.Migration):
         ("deadletters", "0020_stored_views"),
         ("deadletters", "0021_build_retry_label"),
         ("deadletters", "0022_subject_rules"),
+        ("deadletters", "0001_squashed_0022"),
+        ("deadletters", "0023_source_reasons"),
+        ("deadletters", "0024_mutes_and_build_retries"),
+        ("deadletters", "0025_subjects"),
+        ("deadletters", "0026_task_counts"),
+        ("deadletters", "0027_task_deliveries"),
+        ("deadletters", "0028_group_inheritance"),
+        ("deadletters", "0029_refusals_and_routes"),
+        ("deadletters", "0030_linked_tasks"),
+        ("deadletters", "0031_destinations"),
+        ("deadletters", "0032_identical_calls"),
+        ("deadletters", "0033_item_waits"),
+        ("deadletters", "0034_signature_checks"),
+        ("deadletters", "0035_task_count_times"),
+        ("deadletters", "0036_perspectives"),
+        ("deadletters", "0037_lifecycle"),
+        ("deadletters", "0038_convert_letters"),
+        ("deadletters", "0039_safe_to_repeat"),
+        ("deadletters", "0040_error_policies"),
+        ("deadletters", "0041_logged_exceptions"),
+        ("deadletters", "0042_waits_index"),
+        ("deadletters", "0043_revised_fingerprints"),
+        ("deadletters", "0044_episodes"),
+        ("deadletters", "0045_pollers"),
+        ("deadletters", "0046_receptions"),
+        ("deadletters", "0047_worker_hashes"),
+        ("deadletters", "0048_indexed_errors"),
     ]
 
     initial = True
 
     dependencies = [
-        ("queues", "0001_squashed_0003"),
+        ("queues", "0001_squashed_0004"),
     ]
 
     operations = [
@@ -90,6 +120,8 @@ class Migration(migrations.Migration):
                     "kind",
                     models.CharField(
                         choices=[
+                            ("episode", "Episode"),
+                            ("needs_person", "Needs a person"),
                             ("new_group", "New group"),
                             ("regression", "Regression"),
                             ("spike", "Spike"),
@@ -107,7 +139,7 @@ class Migration(migrations.Migration):
                     "message_type",
                     models.CharField(
                         blank=True,
-                        help_text="Only groups whose message type starts with this text. Leave empty for all groups.",
+                        help_text="Only letters whose message type starts with this text. Leave empty for all letters.",
                         max_length=200,
                     ),
                 ),
@@ -139,6 +171,7 @@ class Migration(migrations.Migration):
                     models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False),
                 ),
                 ("source", models.CharField(blank=True, default="", max_length=200)),
+                ("channel_worked_at", models.DateTimeField(editable=False, null=True)),
             ],
             options={
                 "db_table": "deadletters_alert_rules",
@@ -161,6 +194,7 @@ class Migration(migrations.Migration):
                 ("lease_expires_at", models.DateTimeField(null=True)),
                 ("lease_id", models.UUIDField(null=True)),
                 ("warnings", models.JSONField(db_default=models.Value({}, models.JSONField()))),
+                ("rules_digest", models.TextField(db_default="")),
             ],
             options={
                 "db_table": "deadletters_connector_states",
@@ -485,6 +519,17 @@ class Migration(migrations.Migration):
                 ("given_up_at", models.DateTimeField(editable=False, null=True)),
                 ("origin", models.JSONField(editable=False, null=True)),
                 ("redelivered_at", models.DateTimeField(editable=False, null=True)),
+                ("source_reason", models.TextField(editable=False, null=True)),
+                ("duplicate_of", models.UUIDField(editable=False, null=True)),
+                ("dequeued_at", models.DateTimeField(editable=False, null=True)),
+                ("hold_reason", models.TextField(editable=False, null=True)),
+                ("last_event", models.TextField(editable=False, null=True)),
+                ("last_failed_at", models.DateTimeField(editable=False, null=True)),
+                ("reopened_at", models.DateTimeField(editable=False, null=True)),
+                ("warnings", models.JSONField(editable=False, null=True)),
+                ("repeat_count", models.IntegerField(db_default=0, editable=False)),
+                ("error_class", models.TextField(editable=False, null=True)),
+                ("error_code", models.TextField(editable=False, null=True)),
             ],
             options={
                 "verbose_name": "dead letter",
@@ -513,11 +558,6 @@ class Migration(migrations.Migration):
                         condition=models.Q(("held_by_group__isnull", False)),
                         fields=["held_by_group", "dead_letter_id"],
                         name="wh_dead_letters_held_by_group",
-                    ),
-                    models.Index(
-                        condition=models.Q(("error_fingerprint_version", 1), ("fingerprint_checked_at", None)),
-                        fields=["dead_letter_id"],
-                        name="wh_dead_letters_refingerprint",
                     ),
                     models.Index(
                         condition=models.Q(("dead_lettered_at__isnull", False)),
@@ -605,6 +645,69 @@ class Migration(migrations.Migration):
                         ],
                         name="wh_dead_letters_by_source",
                     ),
+                    models.Index(
+                        models.F("error_fingerprint"),
+                        models.F("error_fingerprint_version"),
+                        django.db.models.functions.comparison.Collate(
+                            django.db.models.functions.text.Left("message_type", 200), "C"
+                        ),
+                        models.F("source_table"),
+                        models.F("dead_lettered_at"),
+                        condition=models.Q(("message_type__isnull", False)),
+                        name="wh_dead_letters_group_types",
+                    ),
+                    models.Index(
+                        condition=models.Q(
+                            models.Q(("error_fingerprint_version", 1), ("fingerprint_checked_at", None)),
+                            models.Q(
+                                models.Q(("error_text", None), ("error_text__regex", "^\\s*$"), _connector="OR"),
+                                ("error_fingerprint_version", 2),
+                            ),
+                            ("error_fingerprint_version", 3),
+                            _connector="OR",
+                        ),
+                        fields=["error_fingerprint_version", "error_fingerprint"],
+                        name="wh_dead_letters_refingerprint",
+                    ),
+                    models.Index(
+                        django.db.models.functions.text.Left("perspective_name", 200),
+                        models.F("recovery_status"),
+                        condition=models.Q(("perspective_name__isnull", False)),
+                        name="wh_dead_letters_perspective",
+                    ),
+                    models.Index(
+                        condition=models.Q(("hold_reason__isnull", False)),
+                        fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
+                        name="wh_dead_letters_system_holds",
+                    ),
+                    models.Index(
+                        condition=models.Q(("error_class", None), ("recovery_status__in", [0, 2])),
+                        fields=["-dead_lettered_at"],
+                        name="wh_dead_letters_unparsed",
+                    ),
+                    models.Index(
+                        models.F("error_fingerprint"),
+                        models.F("error_fingerprint_version"),
+                        models.Func(
+                            output_field=models.TextField(),
+                            template="(left(message_type, 200) || ' ' || source_table || ' ' || recovery_status::text"
+                            " || operator_disposition::text || (next_recovery_at IS NULL)::text"
+                            " || (warnings IS NULL)::text"
+                            " || (muted_until IS NULL AND muted_until_generation IS NULL)::text"
+                            " || coalesce(left(hold_reason, 20), '')"
+                            " || CASE cause WHEN 'no_handler'"
+                            " THEN recovery_attempts::text ELSE '' END) COLLATE \"C\"",
+                        ),
+                        models.F("dead_lettered_at"),
+                        condition=models.Q(("message_type__gte", ""), ("recovery_status__in", [0, 1, 2])),
+                        name="wh_dead_letters_waits",
+                    ),
+                    models.Index(
+                        condition=models.Q(("given_up_at__isnull", False), ("recovery_status", 4)),
+                        fields=["-given_up_at"],
+                        include=("source_table", "dead_lettered_at"),
+                        name="wh_dead_letters_given_up",
+                    ),
                 ],
                 "constraints": [
                     models.CheckConstraint(
@@ -677,7 +780,6 @@ class Migration(migrations.Migration):
                 ("owner", models.TextField(blank=True, null=True)),
                 ("muted_until", models.DateTimeField(blank=True, null=True)),
                 ("muted_until_generation", models.TextField(blank=True, null=True)),
-                ("muted_until_count", models.IntegerField(blank=True, null=True)),
                 ("ticket", models.TextField(blank=True, null=True)),
                 ("runbook", models.TextField(blank=True, null=True)),
                 ("fixed_in_generation", models.TextField(blank=True, null=True)),
@@ -710,6 +812,21 @@ class Migration(migrations.Migration):
                 ),
                 ("muted_at", models.DateTimeField(editable=False, null=True)),
                 ("rules_version", models.TextField(db_default="", editable=False)),
+                (
+                    "held_with",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.UUIDField(), db_default=[], default=list, editable=False, size=None
+                    ),
+                ),
+                (
+                    "inherited_runs",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.UUIDField(), db_default=[], default=list, editable=False, size=None
+                    ),
+                ),
+                ("regressed_after", models.DateTimeField(editable=False, null=True)),
+                ("upgraded_at", models.DateTimeField(editable=False, null=True)),
+                ("changed_at", models.DateTimeField(editable=False, null=True)),
             ],
             options={
                 "verbose_name": "failure group",
@@ -733,6 +850,11 @@ class Migration(migrations.Migration):
                     ),
                     models.Index(fields=["sample_letter_id"], name="deadletters_groups_sample"),
                     models.Index(fields=["rules_version"], name="deadletters_groups_version"),
+                    models.Index(
+                        condition=models.Q(("upgraded_at__isnull", False)),
+                        fields=["upgraded_at"],
+                        name="deadletters_groups_upgraded",
+                    ),
                 ],
                 "constraints": [
                     models.CheckConstraint(
@@ -782,8 +904,8 @@ class Migration(migrations.Migration):
                 ),
                 ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("replay_started_at", models.DateTimeField(null=True)),
-                ("replay_ended_at", models.DateTimeField(null=True)),
+                ("retries_started_at", models.DateTimeField(null=True)),
+                ("retries_ended_at", models.DateTimeField(null=True)),
                 ("source", models.TextField(db_default="")),
             ],
             options={
@@ -922,6 +1044,10 @@ class Migration(migrations.Migration):
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
                 ),
                 ("is_incomplete", models.BooleanField(db_default=False)),
+                ("subjects_version", models.TextField(db_collation="C", db_default="")),
+                ("has_secrets", models.BooleanField(db_default=True)),
+                ("errors", models.JSONField(null=True)),
+                ("has_unnamed_arguments", models.BooleanField(null=True)),
             ],
             options={
                 "verbose_name_plural": "letter search entries",
@@ -934,6 +1060,7 @@ class Migration(migrations.Migration):
                         fields=["dead_letter_id"],
                         name="deadletters_search_incomplete",
                     ),
+                    models.Index(fields=["subjects_version"], name="deadletters_search_subjects"),
                 ],
             },
         ),
@@ -1116,6 +1243,9 @@ class Migration(migrations.Migration):
                 ("message_type", models.CharField(blank=True, db_default="", default="", max_length=500)),
                 ("source", models.CharField(blank=True, db_default="", default="", max_length=200)),
                 ("waits_for_canary", models.BooleanField(db_default=False, default=False)),
+                ("is_safe_to_repeat", models.BooleanField(db_default=False, default=False)),
+                ("error_class", models.CharField(blank=True, db_default="", default="", max_length=200)),
+                ("error_code", models.CharField(blank=True, db_default="", default="", max_length=200)),
             ],
             options={
                 "verbose_name": "recovery policy",
@@ -1127,16 +1257,29 @@ class Migration(migrations.Migration):
                         condition=models.Q(("exhausted_action__in", ["hold", "give_up"])),
                         name="deadletters_recovery_policies_action_valid",
                     ),
-                    models.UniqueConstraint(
-                        fields=("cause", "failure_reason", "source", "message_type"),
-                        name="deadletters_recovery_policies_unique",
-                        nulls_distinct=False,
-                    ),
                     models.CheckConstraint(
                         condition=models.Q(
                             ("is_automatic", False), models.Q(("cause", ""), _negated=True), _connector="OR"
                         ),
                         name="deadletters_recovery_policies_automatic_has_cause",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("is_safe_to_repeat", False),
+                            models.Q(
+                                ("is_automatic", True),
+                                models.Q(("source", ""), _negated=True),
+                                models.Q(("message_type", ""), _negated=True),
+                                models.Q(("message_type__contains", "*"), _negated=True),
+                            ),
+                            _connector="OR",
+                        ),
+                        name="deadletters_recovery_policies_declares_one_task",
+                    ),
+                    models.UniqueConstraint(
+                        fields=("cause", "failure_reason", "source", "message_type", "error_class", "error_code"),
+                        name="deadletters_recovery_policies_unique",
+                        nulls_distinct=False,
                     ),
                 ],
             },
@@ -1214,7 +1357,7 @@ class Migration(migrations.Migration):
                     "sources",
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
                 ),
-                ("replay_source", models.TextField(db_default="")),
+                ("generation_source", models.TextField(db_default="")),
                 ("confirmed_at", models.DateTimeField(null=True)),
                 ("restarted_at", models.DateTimeField(null=True)),
                 ("has_passed_canary", models.BooleanField(db_default=False)),
@@ -1224,6 +1367,8 @@ class Migration(migrations.Migration):
                 ("probe_count", models.IntegerField(db_default=0)),
                 ("wait_ends_at", models.DateTimeField(null=True)),
                 ("waiting_since", models.DateTimeField(null=True)),
+                ("destination", models.TextField(db_default="")),
+                ("pause_reason", models.TextField(db_default="")),
             ],
             options={
                 "verbose_name": "recovery run",
@@ -1309,8 +1454,8 @@ class Migration(migrations.Migration):
                     ),
                     models.UniqueConstraint(
                         condition=models.Q(("kind", "replay")),
-                        fields=("group_id", "generation", "replay_source"),
-                        name="deadletters_recovery_runs_one_replay",
+                        fields=("group_id", "generation", "generation_source"),
+                        name="deadletters_recovery_runs_one_build_retry",
                     ),
                 ],
             },
@@ -1408,6 +1553,14 @@ class Migration(migrations.Migration):
                         to="deadletters.alertrule",
                     ),
                 ),
+                ("read_until", models.DateTimeField(null=True)),
+                ("group_changed_at", models.DateTimeField(null=True)),
+                ("due_at", models.DateTimeField(null=True)),
+                ("announced_at", models.DateTimeField(null=True)),
+                ("started_at", models.DateTimeField(null=True)),
+                ("failed_at", models.DateTimeField(null=True)),
+                ("needed_person_at", models.DateTimeField(null=True)),
+                ("letters", models.IntegerField(null=True)),
             ],
             options={
                 "db_table": "deadletters_alerts",
@@ -1529,11 +1682,25 @@ class Migration(migrations.Migration):
                         to="deadletters.failuregroup",
                     ),
                 ),
+                (
+                    "replaces",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(), db_default=[], default=list, size=None
+                    ),
+                ),
+                ("site", models.CharField(max_length=16, null=True)),
+                ("is_revised", models.BooleanField(db_default=False, default=False)),
             ],
             options={
                 "db_table": "deadletters_group_fingerprints",
                 "required_db_vendor": "postgresql",
-                "indexes": [models.Index(fields=["group"], name="deadletters_fingerprints_group")],
+                "indexes": [
+                    models.Index(fields=["group"], name="deadletters_fingerprints_group"),
+                    models.Index(fields=["site", "version"], name="deadletters_fingerprints_site"),
+                    models.Index(
+                        condition=models.Q(("is_revised", True)), fields=["fingerprint"], name="deadletters_revised"
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -1628,6 +1795,8 @@ class Migration(migrations.Migration):
                             ("failed_differently", "Failed differently"),
                             ("timed_out", "Timed out"),
                             ("skipped", "Skipped"),
+                            ("refused", "Not completed"),
+                            ("withdrawn", "Withdrawn"),
                         ],
                         null=True,
                     ),
@@ -1645,6 +1814,9 @@ class Migration(migrations.Migration):
                         to="deadletters.deadletter",
                     ),
                 ),
+                ("source_reason", models.TextField(editable=False, null=True)),
+                ("replaced_fingerprint", models.CharField(editable=False, max_length=16, null=True)),
+                ("is_recovery_counted", models.BooleanField(db_default=False, editable=False)),
             ],
             options={
                 "db_table": "deadletters_occurrences",
@@ -1726,6 +1898,10 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("is_probe", models.BooleanField(db_default=False)),
+                ("call_id", models.UUIDField(editable=False, null=True)),
+                ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("return_count", models.IntegerField(db_default=0)),
+                ("is_retrying", models.BooleanField(db_default=False)),
             ],
             options={
                 "verbose_name": "recovery item",
@@ -1817,12 +1993,34 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("copy_failed_at", models.DateTimeField(null=True)),
+                ("by_position", models.BooleanField(db_default=False)),
+                ("by_name", models.BooleanField(db_default=False)),
+                ("dequeued_at", models.DateTimeField(null=True)),
+                ("due_at", models.DateTimeField(null=True)),
+                ("fits_by_name", models.BooleanField(db_default=False)),
+                ("logged_warning", models.TextField(null=True)),
+                ("other_letter_id", models.UUIDField(null=True)),
+                ("refusal_build", models.TextField(null=True)),
+                ("refusal_code", models.TextField(null=True)),
+                ("refusal_parameters", models.TextField(null=True)),
+                ("refusal_source", models.TextField(null=True)),
+                ("refusal_text", models.TextField(null=True)),
+                ("refused_at", models.DateTimeField(null=True)),
+                ("released_for_build", models.TextField(null=True)),
+                ("retry_error", models.TextField(null=True)),
             ],
             options={
                 "db_table": "deadletters_recovery_tokens",
                 "default_permissions": (),
                 "required_db_vendor": "postgresql",
-                "indexes": [models.Index(fields=["dead_letter"], name="deadletters_tokens_letter")],
+                "indexes": [
+                    models.Index(fields=["dead_letter"], name="deadletters_tokens_letter"),
+                    models.Index(
+                        condition=models.Q(("logged_warning__isnull", False)),
+                        fields=["item_id"],
+                        name="deadletters_tokens_logged",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -1832,6 +2030,7 @@ class Migration(migrations.Migration):
                 ("source_id", models.UUIDField()),
                 ("connector", models.CharField(max_length=50)),
                 ("imported_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("succeeded_at", models.DateTimeField(null=True)),
             ],
             options={
                 "db_table": "deadletters_message_successes",
@@ -1908,12 +2107,73 @@ class Migration(migrations.Migration):
                 ("connected_since", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("is_stopped", models.BooleanField(db_default=False)),
+                ("counts_sequence", models.BigIntegerField(null=True)),
+                (
+                    "fail_on_logged_error",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(),
+                        db_default=models.Value(
+                            [], django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), size=None)
+                        ),
+                        size=None,
+                    ),
+                ),
+                ("routes", models.JSONField(db_default=models.Value({}, models.JSONField()))),
+                (
+                    "checks",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(),
+                        db_default=models.Value(
+                            [], django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), size=None)
+                        ),
+                        size=None,
+                    ),
+                ),
+                ("fail_on_logged_exception", models.BooleanField(null=True)),
+                (
+                    "ignore_logged_errors",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(),
+                        db_default=models.Value(
+                            [], django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), size=None)
+                        ),
+                        size=None,
+                    ),
+                ),
+                ("description_digest", models.TextField(db_default="")),
+                ("heartbeat_delay", models.DurationField(db_default=datetime.timedelta(0))),
+                (
+                    "patterns_hash",
+                    models.GeneratedField(
+                        db_persist=True,
+                        expression=models.Func(
+                            output_field=models.BigIntegerField(),
+                            template="hash_array_extended(fail_on_logged_error, 1)"
+                            " # hash_array_extended(ignore_logged_errors, 2)",
+                        ),
+                        output_field=models.BigIntegerField(),
+                    ),
+                ),
+                (
+                    "routes_hash",
+                    models.GeneratedField(
+                        db_persist=True,
+                        expression=models.Func(
+                            django.db.models.functions.comparison.Cast("routes", models.TextField()),
+                            0,
+                            function="hashtextextended",
+                            output_field=models.BigIntegerField(),
+                        ),
+                        output_field=models.BigIntegerField(),
+                    ),
+                ),
             ],
             options={
                 "db_table": "deadletters_source_workers",
                 "default_permissions": (),
                 "required_db_vendor": "postgresql",
                 "constraints": [models.UniqueConstraint(fields=("source", "worker_id"), name="deadletters_workers_id")],
+                "indexes": [models.Index(fields=["source", "first_seen_at"], name="deadletters_workers_first_seen")],
             },
         ),
         migrations.CreateModel(
@@ -1986,7 +2246,6 @@ class Migration(migrations.Migration):
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
                 ),
                 ("can_reveal", models.BooleanField()),
-                ("last_occurrence_id", models.BigIntegerField()),
                 ("started_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("advanced_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("finished_at", models.DateTimeField(null=True)),
@@ -1995,10 +2254,6 @@ class Migration(migrations.Migration):
                 ("batch_size", models.IntegerField(null=True)),
                 ("erased", models.JSONField(default=dict)),
                 ("mentions", models.JSONField(default=dict)),
-                (
-                    "kept_letter_ids",
-                    django.contrib.postgres.fields.ArrayField(base_field=models.UUIDField(), default=list, size=None),
-                ),
             ],
             options={
                 "db_table": "deadletters_erasures",
@@ -2021,15 +2276,17 @@ class Migration(migrations.Migration):
             },
         ),
         migrations.CreateModel(
-            name="SubjectScan",
+            name="SubjectSettings",
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("position", models.UUIDField(null=True)),
-                ("checked", models.BigIntegerField(default=0)),
-                ("total", models.BigIntegerField(null=True)),
+                ("digest", models.TextField(default="")),
+                (
+                    "subject_types",
+                    django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
+                ),
             ],
             options={
-                "db_table": "deadletters_subject_scans",
+                "db_table": "deadletters_subject_settings",
                 "default_permissions": (),
                 "required_db_vendor": "postgresql",
             },
@@ -2074,6 +2331,128 @@ class Migration(migrations.Migration):
                         violation_error_message="This rule exists already.",
                     )
                 ],
+            },
+        ),
+        migrations.CreateModel(
+            name="TaskCount",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("source", models.CharField(max_length=50)),
+                ("hour", models.DateTimeField()),
+                ("task", models.TextField()),
+                ("succeeded", models.BigIntegerField()),
+                ("failed", models.BigIntegerField()),
+                ("logged_error", models.BigIntegerField()),
+                ("succeeded_since_failure", models.BigIntegerField()),
+                ("last_logged_at", models.DateTimeField(null=True)),
+                ("started_at", models.DateTimeField(null=True)),
+                ("failure_reported_at", models.DateTimeField(null=True)),
+                ("without_exception", models.BigIntegerField(db_default=0)),
+            ],
+            options={
+                "db_table": "deadletters_task_counts",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("logged_error__gt", 0)),
+                        fields=["source"],
+                        name="deadletters_task_counts_logged",
+                    )
+                ],
+                "constraints": [
+                    models.UniqueConstraint(fields=("source", "hour", "task"), name="deadletters_task_counts_key")
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="TaskDelivery",
+            fields=[
+                ("key", models.UUIDField(primary_key=True, serialize=False)),
+                ("source", models.CharField(max_length=50)),
+                ("reported_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("record", models.BinaryField(null=True)),
+                ("worker_id", models.UUIDField(null=True)),
+                ("url", models.TextField(db_default="")),
+                ("missed_checks", models.SmallIntegerField(db_default=0)),
+                ("checked_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("state", models.TextField(db_default="")),
+                ("source_id", models.UUIDField(null=True)),
+                ("started_at", models.DateTimeField(null=True)),
+                ("dead_letter_id", models.UUIDField(null=True)),
+                ("is_restored", models.BooleanField(db_default=False)),
+            ],
+            options={
+                "db_table": "deadletters_task_deliveries",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("record__isnull", False)),
+                        fields=["source"],
+                        name="deadletters_deliveries_running",
+                    ),
+                    models.Index(
+                        condition=models.Q(("dead_letter_id__isnull", False)),
+                        fields=["dead_letter_id"],
+                        name="deadletters_deliveries_letter",
+                    ),
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="Poller",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("pool", models.BigIntegerField()),
+                (
+                    "worker",
+                    models.ForeignKey(
+                        db_constraint=False,
+                        db_index=False,
+                        on_delete=django.db.models.deletion.DO_NOTHING,
+                        related_name="+",
+                        to="deadletters.sourceworker",
+                    ),
+                ),
+                ("polls_until", models.DateTimeField()),
+            ],
+            options={
+                "db_table": "deadletters_pollers",
+                "required_db_vendor": "postgresql",
+                "default_permissions": (),
+                "indexes": [
+                    models.Index(fields=["pool"], name="deadletters_pollers_pool"),
+                    models.Index(fields=["worker"], name="deadletters_pollers_worker"),
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="Reception",
+            fields=[
+                ("source", models.CharField(max_length=50, primary_key=True, serialize=False)),
+                ("heard_until", models.DateTimeField(null=True)),
+                ("checked_at", models.DateTimeField(null=True)),
+                ("reachable_since", models.DateTimeField(null=True)),
+                ("failing_since", models.DateTimeField(null=True)),
+                ("failed_at", models.DateTimeField(null=True)),
+                ("heartbeat_delay", models.DurationField(db_default=datetime.timedelta(0))),
+                ("urls", models.JSONField(db_default=models.Value({}, models.JSONField()))),
+                (
+                    "answered_urls",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(),
+                        db_default=models.Value(
+                            [], django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), size=None)
+                        ),
+                        size=None,
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_receptions",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
             },
         ),
         RunPostgreSQL([STORAGE, STATISTICS, TRIGRAM_INDEX], RunPostgreSQL.noop),
