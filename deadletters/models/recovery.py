@@ -126,7 +126,7 @@ class RunKind(models.TextChoices):
 
     MANUAL = "manual", gettext_lazy("Manual")
     SCHEDULE = "schedule", gettext_lazy("Scheduled")
-    BUILD_RETRY = "replay", gettext_lazy("Build retry")
+    BUILD_RETRY = "build_retry", gettext_lazy("Build retry")
 
 
 class RunState(models.TextChoices):

@@ -14,7 +14,7 @@ RUN_STATES = dict(RunState.choices)
 RUN_KINDS = {
     "manual": _("Manual"),
     "schedule": _("Scheduled"),
-    "replay": _("Retry on a new build"),
+    "build_retry": _("Retry on a new build"),
 }
 ITEM_STATES = dict(ItemState.choices)
 

@@ -74,7 +74,7 @@ class BuildRetry:
 
     def as_json(self) -> dict[str, Any]:
         source = {"source": self.source} if self.source else {}
-        return {"replay": {"group": str(self.group_id), "build": self.build, **source}}
+        return {"build_retry": {"group": str(self.group_id), "build": self.build, **source}}
 
     def describe(self) -> str:
         return _("Retry of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
@@ -95,7 +95,7 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
                 return Letters(ids=[UUID(str(letter_id)) for letter_id in ids])
             case {"filter": {**params}}:
                 return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in params.items()}))
-            case {"replay": {"group": group_id, "build": build, **rest}}:
+            case {"build_retry": {"group": group_id, "build": build, **rest}}:
                 return BuildRetry(group_id=UUID(str(group_id)), build=str(build), source=str(rest.get("source", "")))
     raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
 

@@ -168,7 +168,7 @@ def test_only_a_person_can_send_a_letter_after_its_last_repeat(worker):
 
     change_group(group_id=FailureGroup.objects.get().pk, user=user, changes={"fixed_in_generation": "v2"})
     requests = json.dumps([{"dead_letter_id": str(letter.pk)}])
-    build_retry = "SELECT outcome FROM deadletters_recover_batch(%s, 'build', 'replay', 'v2')"
+    build_retry = "SELECT outcome FROM deadletters_recover_batch(%s, 'build', 'build_retry', 'v2')"
     assert fetch_value(build_retry, [requests]) == "no_retries_left"
 
     assert services.recover(dead_letter_id=letter.pk, user=user, acknowledge_warnings=True).is_sent

@@ -50,7 +50,7 @@ def create_group_letter(number=1, **fields):
 
 def started_build_retries():
     """Return the (group id, build) of each build retry."""
-    return sorted(RecoveryRun.objects.filter(kind="replay").values_list("group_id", "generation"))
+    return sorted(RecoveryRun.objects.filter(kind="build_retry").values_list("group_id", "generation"))
 
 
 def deploy(build="b-2"):
@@ -103,7 +103,7 @@ def test_new_build_starts_one_run_per_eligible_group():
 
     assert started_build_retries() == sorted((group.pk, "b-2") for group in groups[:2])
     run = RecoveryRun.objects.get(group_id=groups[0].pk)
-    assert (run.scope, run.actor) == ({"replay": {"group": str(groups[0].pk), "build": "b-2"}}, "build b-2")
+    assert (run.scope, run.actor) == ({"build_retry": {"group": str(groups[0].pk), "build": "b-2"}}, "build b-2")
     assert run.plan["canary"] > 0
     generation = Generation.objects.get(build="b-2")
     assert generation.retries_started_at <= generation.retries_ended_at
@@ -298,8 +298,10 @@ def test_build_summary_counts_build_retry_items():
     letters = [create_group_letter() for _ in range(3)]
     builds.register(service="shop", build="b-1", types=[TYPE])
     builds.register(service="shop", build="b-2", types=[TYPE])
-    create_run(letters[:2], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered", "failed_again"])
-    create_run(letters[2:], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered"])
+    create_run(
+        letters[:2], kind="build_retry", generation="b-2", group_id=uuid4(), states=["recovered", "failed_again"]
+    )
+    create_run(letters[2:], kind="build_retry", generation="b-2", group_id=uuid4(), states=["recovered"])
     create_run(letters[2:], kind="manual", generation="b-2", states=["skipped"])
 
     new, old = build_retries.summarize_recent_builds()

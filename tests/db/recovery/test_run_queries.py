@@ -56,7 +56,7 @@ def test_pagination_handles_equal_timestamps():
     "filters",
     [
         RunFilter(state="paused"),
-        RunFilter(kind="replay"),
+        RunFilter(kind="build_retry"),
         RunFilter(actor="vera"),
         RunFilter(group="00000000-0000-0000-0000-000000000007"),
     ],

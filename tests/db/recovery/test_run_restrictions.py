@@ -29,7 +29,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
 MUTE = {"muted_until": timezone.now() + timedelta(days=1)}
-KINDS = ("manual", "including held", "patched", "schedule", "replay")
+KINDS = ("manual", "including held", "patched", "schedule", "build_retry")
 
 
 @pytest.fixture
@@ -145,7 +145,7 @@ def test_decision_survives_a_merge(group, shop, lead, changes, is_target):
     assert finish(run_id) == {"skipped": 6}
 
 
-@pytest.mark.parametrize("kind", ["schedule", "replay"])
+@pytest.mark.parametrize("kind", ["schedule", "build_retry"])
 def test_automatic_run_sends_only_requested_retries_once_the_policy_is_manual(group, lead, kind):
     DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(operator_disposition=Disposition.RETRY_NOW)
     run_id = start(kind, lead)

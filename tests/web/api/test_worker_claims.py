@@ -144,7 +144,7 @@ def test_build_retry_is_claimed_only_by_its_build(worker, colleague):
     colleague.beat(build="v2")
     request = f'[{{"dead_letter_id": "{worker.fail().pk}"}}]'
     RecoveryPolicy.objects.update(is_automatic=True)
-    fetch_all("SELECT deadletters_recover_batch(%s, 'test', 'replay', 'v2')", [request])
+    fetch_all("SELECT deadletters_recover_batch(%s, 'test', 'build_retry', 'v2')", [request])
 
     assert (len(worker.claim()), len(colleague.claim())) == (0, 1)
 

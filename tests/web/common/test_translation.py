@@ -178,7 +178,7 @@ FILTERS = {
         *(f"by={by}" for by in GROUPED_BY),
         *("by=type&owner=δ", "sort=1", "owner=δ&type=δ&q=δ"),
     ],
-    "run_list": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],
+    "run_list": [f"state={state}&kind=build_retry&actor=δ&build=δ" for state in RUN_STATES],
     "audit_list": [*(f"target={target}&action=run_now&actor=δ&q=δ&since=5m" for target in TARGETS), "letter=1"],
     "message_list": [*(f"state={state}&type=δ" for state in MESSAGE_STATES), "q=1"],
     "subject_list": ["type=δ&q=δ"],

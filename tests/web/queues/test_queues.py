@@ -290,7 +290,7 @@ def test_build_links_to_its_build_retries(page):
         Generation.objects.create(service="shop", build=build)
     letters = [create_letter()]
     build_retry = create_run(
-        letters, kind="replay", generation="build-2 & more", group_id=uuid4(), states=["recovered"]
+        letters, kind="build_retry", generation="build-2 & more", group_id=uuid4(), states=["recovered"]
     )
     create_run(letters, kind="manual", generation="build-1")
 

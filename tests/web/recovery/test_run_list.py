@@ -34,7 +34,7 @@ def test_filter_form_selects_runs(page):
     wanted = create_run(kind=RunKind.BUILD_RETRY, state=RunState.PAUSED)
     form = get_form_data(page.get("/runs/"), "main [role=search]")
 
-    response = page.get("/runs/", form | {"state": "paused", "kind": "replay"})
+    response = page.get("/runs/", form | {"state": "paused", "kind": "build_retry"})
 
     assert get_links(response, "a.cell-title") == [wanted.get_absolute_url()]
 

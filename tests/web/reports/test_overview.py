@@ -137,7 +137,7 @@ def test_builds_show_their_status_and_build_retries(page):
     Generation.objects.create(service="shop", build="build-1", first_seen_at=NOON - timedelta(days=1))
     Generation.objects.create(service="shop", build="build-2", first_seen_at=NOON)
     create_worker(timezone.now(), "build-2")
-    fields = {"kind": "replay", "generation": "build-2", "state": RunState.FINISHED, "group_id": uuid4()}
+    fields = {"kind": "build_retry", "generation": "build-2", "state": RunState.FINISHED, "group_id": uuid4()}
     create_run([create_letter()], states=[ItemState.RECOVERED], **fields)
 
     response = get_section(page, "builds")

@@ -39,7 +39,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                       AND (p_source <> '' OR deadletters_follows_project(l.source_table) AND NOT EXISTS (
                            SELECT FROM deadletters_recovery_runs r
                             WHERE (r.group_id = p_group OR r.run_id = ANY (g.inherited_runs))
-                              AND r.generation = p_build AND r.kind = 'replay' AND r.generation_source = l.source_table))
+                              AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN
                       NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
@@ -66,7 +66,7 @@ CREATE FUNCTION deadletters_build_retry_groups(p_build text, p_after uuid, p_lim
 RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay' AND r.generation_source = '')
+                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = '')
            AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, '', p_now))
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id
@@ -82,7 +82,7 @@ CREATE FUNCTION deadletters_build_retry_fixed_groups(
      WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
        AND NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
-                          AND r.generation = p_build AND r.kind = 'replay'
+                          AND r.generation = p_build AND r.kind = 'build_retry'
                           AND (r.generation_source = p_source
                                OR r.generation_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
                                   AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))

@@ -193,7 +193,7 @@ BEGIN
                ELSE 0 END,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
-           retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
+           retried_on_generations = CASE WHEN p_kind = 'build_retry' AND NOT l.retried_on_generations @> ARRAY[p_generation]
                THEN l.retried_on_generations || p_generation ELSE l.retried_on_generations END,
            operator_disposition = CASE l.operator_disposition WHEN {{Disposition.RETRY_NOW}} THEN {{Disposition.NONE}}
                                        ELSE l.operator_disposition END

@@ -19,7 +19,7 @@ ONE, TWO = UUID(int=1), UUID(int=2)
         Matching(filters=LetterFilter()),
         BuildRetry(group_id=ONE, build="4.2"),
     ],
-    ids=["letters", "filter", "everything", "replay"],
+    ids=["letters", "filter", "everything", "build_retry"],
 )
 def test_scope_round_trips_through_json(scope):
     assert parse_scope(scope.as_json()) == scope
@@ -44,7 +44,7 @@ def test_selection_size_is_bounded(count, code):
 
 
 @pytest.mark.parametrize(
-    "data", [{}, {"letters": "all"}, {"letters": ["x"]}, {"replay": {"group": "x"}}, {"filter": []}]
+    "data", [{}, {"letters": "all"}, {"letters": ["x"]}, {"build_retry": {"group": "x"}}, {"filter": []}]
 )
 def test_malformed_scope_is_rejected(data):
     with pytest.raises(ValidationError):
