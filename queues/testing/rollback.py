@@ -3,7 +3,6 @@
 import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -13,7 +12,9 @@ from django.db.backends.signals import connection_created
 _COMMIT = re.compile(r"\s*(COMMIT|END|ROLLBACK(?!\s+TO)|ABORT)\b", re.IGNORECASE)
 _FAIL_ON_COMMIT = "DECLARE replay CURSOR WITH HOLD FOR SELECT current_setting('A replay cannot commit.')"
 """PostgreSQL runs this query when the transaction commits, and it fails. That covers commits that `_COMMIT` misses."""
-_SAVEPOINT = re.compile(r"\s*(SAVEPOINT|RELEASE|ROLLBACK\s+TO)\b", re.IGNORECASE)
+_SAVEPOINT = re.compile(
+    r"\s*(?P<command>SAVEPOINT|RELEASE|ROLLBACK\s+TO)\s+(?:SAVEPOINT\s+)?\W?(?P<name>\w+)", re.IGNORECASE
+)
 
 
 @contextmanager
@@ -32,8 +33,9 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
         if connection.vendor == "postgresql":
             with connection.cursor() as cursor:
                 cursor.execute(_FAIL_ON_COMMIT)
-        depth = len(connection.savepoint_ids) if expects_autocommit else None
-        stack.enter_context(connection.execute_wrapper(partial(_execute, depth)))
+        stack.enter_context(connection.execute_wrapper(_refuse_commit))
+        if expects_autocommit:
+            stack.enter_context(connection.execute_wrapper(_AutocommitEmulation()))
         return atomic
 
     def on_connect(connection: Any, **_: Any) -> None:
@@ -59,16 +61,39 @@ def check_deferred_constraints() -> None:
             connection.check_constraints()
 
 
-def _execute(depth: int | None, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
-    """Refuse to end the transaction. Unless there are savepoints beyond `depth`, let a query fail on its own."""
-    connection = context["connection"]
+def _refuse_commit(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
     if _COMMIT.match(str(sql)):
         raise transaction.TransactionManagementError("A replay cannot end its transaction.")
-    if depth is None or any(connection.savepoint_ids[depth:]) or _SAVEPOINT.match(str(sql)):
-        return execute(sql, params, many, context)
-    if connection.in_atomic_block:
-        transaction.set_rollback(False, connection.alias)
-    if connection.vendor != "postgresql":  # Other databases do not abort a transaction after an error.
-        return execute(sql, params, many, context)
-    with transaction.atomic(connection.alias):
-        return execute(sql, params, many, context)
+    return execute(sql, params, many, context)
+
+
+class _AutocommitEmulation:
+    """An execute wrapper that lets a query fail on its own, unless it is inside one of the block's own `atomic()`.
+
+    Those are savepoints here. Django has no public list of them, so this follows the statements that it sends.
+    """
+
+    def __init__(self) -> None:
+        self.savepoints: list[str] = []
+
+    def __call__(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
+        if match := _SAVEPOINT.match(str(sql)):
+            result = execute(sql, params, many, context)
+            self._follow(match["command"].upper(), match["name"])
+            return result
+        if self.savepoints:
+            return execute(sql, params, many, context)
+
+        connection = context["connection"]
+        if connection.in_atomic_block:
+            transaction.set_rollback(False, connection.alias)
+        if connection.vendor != "postgresql":  # Other databases do not abort a transaction after an error.
+            return execute(sql, params, many, context)
+        with transaction.atomic(connection.alias):
+            return execute(sql, params, many, context)
+
+    def _follow(self, command: str, name: str) -> None:
+        if command == "SAVEPOINT":
+            self.savepoints.append(name)
+        elif name in self.savepoints:  # Ending a savepoint also ends the later ones.
+            del self.savepoints[self.savepoints.index(name) :]
