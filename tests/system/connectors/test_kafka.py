@@ -6,8 +6,10 @@ from uuid import uuid4
 
 import fastavro
 import pytest
+from confluent_kafka import Consumer
 from django.core.exceptions import ImproperlyConfigured
 
+from deadletters.connectors.kafka import reader
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
 from deadletters.contents.payloads.letters import mask_letter, with_contents
@@ -50,6 +52,24 @@ def list_warning_codes(letter):
 
 def get_application_headers(record):
     return [(name, value) for name, value in record.headers() if not name.startswith("deadletters-")]
+
+
+def test_record_after_a_compacted_one_is_imported(source, monkeypatch):
+    class CompactedConsumer(Consumer):
+        """The mock cluster cannot compact, so this hides the first record of the partition."""
+
+        def poll(self, timeout):
+            event = super().poll(timeout)
+            return None if event is not None and not event.error() and event.offset() == 0 else event
+
+    source.fail(b'{"order": 1}', b"same key", partition=0)
+    import_from_source()
+    source.fail(b'{"order": 2}', b"same key", partition=0)
+    monkeypatch.setattr(reader, "Consumer", CompactedConsumer)
+
+    import_from_source()
+
+    assert DeadLetter.objects.count() == 2
 
 
 def test_letter_has_the_error_a_readable_key_and_text_headers(source, settings):

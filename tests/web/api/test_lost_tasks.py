@@ -13,7 +13,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
+from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING, WarningCode
 from deadletters.connectors.celery import reachability, running
 from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
 from deadletters.connectors.importing.evidence import SUCCESS_WARNING
@@ -119,11 +119,34 @@ def test_success_does_not_close_a_real_failure(worker, is_death_first):
     worker.send(success())
 
     ((reason, warnings),) = list_open()
-    assert (reason, SUCCESS_WARNING.text in warnings, BROKER_HAS_TASK_WARNING.text in warnings) == (
-        "task_raised",
-        True,
-        False,
-    )
+    assert reason == "task_raised"
+    assert SUCCESS_WARNING.text in warnings
+    assert BROKER_HAS_TASK_WARNING.text not in warnings
+
+
+def list_death_codes():
+    codes = [warning.code for warning in DeadLetter.objects.get().get_warning_details()]
+    return [code for code in codes if code in (WarningCode.MAY_HAVE_RUN, WarningCode.MAY_BE_RUNNING)]
+
+
+@pytest.mark.parametrize(("explained", "other"), [("first", "second"), ("second", "first")])
+def test_warning_stays_until_every_death_is_explained(worker, explained, other):
+    worker.send(death(), death("second", 20), error())
+
+    worker.send(ended("FAILURE", explained))
+    assert list_death_codes() == [WarningCode.MAY_HAVE_RUN]
+
+    worker.send(ended("FAILURE", other))
+    assert list_death_codes() == []
+
+
+def test_task_may_be_running_if_any_of_its_deaths_is_only_a_silence(worker):
+    worker.send(death())
+    start(worker, "second", 20)
+
+    check_workers()
+
+    assert list_death_codes() == [WarningCode.MAY_BE_RUNNING]
 
 
 def test_letter_shows_its_worker_and_counts_each_death_once(worker, admin_client):
@@ -133,8 +156,11 @@ def test_letter_shows_its_worker_and_counts_each_death_once(worker, admin_client
 
     letter = DeadLetter.objects.get()
     page = admin_client.get(letter.get_absolute_url()).text
-    assert (letter.occurrence_count, letter.count_deaths()) == (2, 2)
-    assert ("celery@b" in page, "data-deaths" in page, "last recovery" in page) == (True, True, False)
+    assert letter.occurrence_count == 2
+    assert letter.count_deaths() == 2
+    assert "celery@b" in page
+    assert "data-deaths" in page
+    assert "last recovery" not in page
     assert letter.first_dead_lettered_at.isoformat() > ago(15)  # Alerts look only at recent letters.
 
 

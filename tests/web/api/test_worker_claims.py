@@ -25,7 +25,7 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.factories import create_run
 from tests.support.locking import run_concurrently
-from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt, retry
 from tests.support.runs import SINGLE_BATCH, start_run
 
 pytestmark = pytest.mark.django_db
@@ -237,6 +237,17 @@ def test_outcome_that_overtakes_the_acknowledgement_removes_the_recovery(worker,
     assert (state[0] == RecoveryStatus.RECOVERED, state[1]) == (has_succeeded, False)
     worker.send(acknowledgement(recovery))
     assert get_state(letter) == state
+
+
+def test_late_report_about_an_earlier_recovery_leaves_the_next_one_queued(worker, letter):
+    (first,) = worker.claim()
+    worker.send(acknowledgement(first), failure(token=first["token"]))
+    recover(letter)
+
+    worker.send(retry(first["token"], timezone.now()))
+
+    assert get_state(letter) == (RecoveryStatus.RECOVERING, False)
+    assert len(worker.claim()) == 1
 
 
 @pytest.mark.parametrize("is_claimed_again", [True, False])

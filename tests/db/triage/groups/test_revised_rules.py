@@ -15,6 +15,7 @@ from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups.services import change_group
 from tests.support.failing_lines import format_error
 from tests.support.grouping import get_letter_group
+from tests.support.locking import open_connection
 from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
@@ -108,3 +109,29 @@ def test_regrouping_announces_nothing_and_leaves_other_groups_alone(fail, settin
     assert not refingerprint.select_revised().exists()
     assert list(map(get_letter_group, others)) == groups
     assert get_letter_group(others[0]).upgraded_at is None
+
+
+@pytest.mark.django_db(transaction=True)
+def test_held_group_is_not_replaced_by_one_that_has_been_released(fail, operator):
+    hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
+    with before_upgrade():
+        moved, locked = fail(UNKNOWN, "A-1", "A-1")
+        refingerprint.update_groups()
+        (first,) = fail(UNKNOWN, "A-2")
+        refingerprint.update_groups()
+        held = get_letter_group(locked)
+        change_group(group_id=held.pk, user=operator, changes=hold)
+    # The other group becomes the successor, because it is regrouped first.
+    held.fingerprints.update(is_revised=False)
+    refingerprint.update_groups()
+    successor = get_letter_group(first)
+    held.fingerprints.update(is_revised=True)
+    with open_connection() as other:
+        other.execute("SELECT FROM wh_dead_letters WHERE dead_letter_id = %s FOR UPDATE", [locked.pk])
+        refingerprint.update_groups()
+    change_group(group_id=successor.pk, user=operator, changes={"operator_disposition": Disposition.NONE.value})
+
+    refingerprint.update_groups()
+
+    assert get_letter_group(moved) == get_letter_group(locked) == successor
+    assert FailureGroup.objects.get(pk=held.pk).is_held
