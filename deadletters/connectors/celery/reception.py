@@ -117,18 +117,27 @@ def check() -> set[str]:
 
     reachable = set()
     for reception, urls in urls_by_reception.items():
-        answered = urls - problems.keys()
-        has_failed = any(url in reception.answered_urls for url in urls - answered)
-        reached_at = now if answered else heartbeat_at
-        if reached_at:
+        if _advance_remote_source(reception, urls, problems, heartbeat_at, now):
             reachable.add(reception.source)
-        elif not has_failed:  # Without a route, an outage looks the same as the death of the last worker.
-            reached_at = now
-        if has_failed or reception.source not in reachable:
-            for url in urls - answered:
-                log.warning("dashboard_unreachable", source=reception.source, url=url, error=problems[url])
-        _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
     return reachable
+
+
+def _advance_remote_source(
+    reception: Reception, urls: set[str], problems: Mapping[str, str], heartbeat_at: datetime | None, now: datetime
+) -> bool:
+    """Store what the requests to a source's URLs have shown. Return True if a live worker would be heard now."""
+    answered = urls - problems.keys()
+    unanswered = urls - answered
+    has_failed = any(url in reception.answered_urls for url in unanswered)
+    reached_at = now if answered else heartbeat_at
+    is_reachable = reached_at is not None
+    if has_failed or not is_reachable:
+        for url in unanswered:
+            log.warning("dashboard_unreachable", source=reception.source, url=url, error=problems[url])
+    if not is_reachable and not has_failed:  # Without a route, an outage looks the same as the last worker's death.
+        reached_at = now
+    _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
+    return is_reachable
 
 
 def find_down_urls(urls: Iterable[str]) -> set[str]:

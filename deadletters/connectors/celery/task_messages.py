@@ -67,20 +67,12 @@ def read_task(
         is_for_celery: A worker may publish the message to Celery, so it is a task even if it does not look like one.
         trusted_view: The body as a worker with access to the database has decoded it. Names a pickle's linked tasks.
     """
-    payload, content_type = _decode(body, headers, properties), _as_text(properties.get("content_type"))
+    payload = _decode(body, headers, properties)
     fields = {**payload, **headers} if isinstance(payload, dict) else headers
-    name = _as_text(fields.get("task"))
-    if payload is None:
-        is_task = is_for_celery and (
-            name or ORIGINAL_PROPERTY in properties or content_type in (JSON_TYPE, *OPAQUE_TYPES)
-        )
-        if not is_task and not (name and "id" in fields):
-            return None
-    else:
-        has_task_keys = "task" in headers or any(key in fields for key in ("args", "kwargs", *_WORKFLOW_KEYS))
-        if not name or not (("id" in fields and has_task_keys) or (is_for_celery and (has_task_keys or content_type))):
-            return None
+    if not _is_task(fields, headers, properties, is_decoded=payload is not None, is_for_celery=is_for_celery):
+        return None
 
+    name = _as_text(fields.get("task"))
     match trusted_view if payload is None else payload:
         case [args, kwargs, options]:
             pass
@@ -88,19 +80,34 @@ def read_task(
             args, kwargs = options.get("args", []), options.get("kwargs", {})
         case _:
             args, kwargs, options = None, None, {OMITTED: ""}
-    # Celery merges the headers and the body into one request, so either can have a workflow.
-    request = {key: headers.get(key) for key in (*_WORKFLOW_KEYS, "headers", "stamps")}
-    try:
-        found = [*_find_in_options(options), *_find_in_options(request), *_find_in_built_in(name or "", kwargs, "")]
-    except RecursionError:
-        found = [_UNKNOWN]
-    links = list(dict.fromkeys(found))
-    if len(links) > MAX_LINKED_TASKS:
-        links = list(dict.fromkeys([*links[:MAX_LINKED_TASKS], _UNKNOWN]))
+    links = _list_linked_tasks(name or "", kwargs, options, headers)
     if type(payload) not in (list, dict) or type(args) is not list or type(kwargs) is not dict:
         return TaskMessage(name, None, None, {}, links, is_checked=False)
     workflow = {key: options[key] for key in _WORKFLOW_KEYS if isinstance(options, dict) and options.get(key)}
     return TaskMessage(name, args, kwargs, workflow, links, is_checked=True)
+
+
+def _is_task(
+    fields: Mapping[str, Any],
+    headers: Mapping[str, Any],
+    properties: Mapping[str, Any],
+    *,
+    is_decoded: bool,
+    is_for_celery: bool,
+) -> bool:
+    """Return True if a message is a task. `fields` are its headers, and the keys of a body that is a dictionary."""
+    has_name = bool(_as_text(fields.get("task")))
+    content_type = _as_text(properties.get("content_type"))
+    if not is_decoded:
+        if is_for_celery:
+            return has_name or ORIGINAL_PROPERTY in properties or content_type in (JSON_TYPE, *OPAQUE_TYPES)
+        return has_name and "id" in fields
+    if not has_name:
+        return False
+    has_task_keys = "task" in headers or any(key in fields for key in ("args", "kwargs", *_WORKFLOW_KEYS))
+    if is_for_celery:
+        return has_task_keys or bool(content_type)
+    return has_task_keys and "id" in fields
 
 
 def _decode(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> Any:
@@ -137,6 +144,20 @@ def _as_text(value: object) -> str | None:
     return None
 
 
+def _list_linked_tasks(name: str, kwargs: Any, options: Any, headers: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the value of `TaskMessage.linked_tasks`."""
+    # Celery merges the headers and the body into one request, so either can have a workflow.
+    request = {key: headers.get(key) for key in (*_WORKFLOW_KEYS, "headers", "stamps")}
+    try:
+        found = [*_find_in_options(options), *_find_in_options(request), *_find_in_built_in(name, kwargs, "")]
+    except RecursionError:
+        return [_UNKNOWN]
+    links = list(dict.fromkeys(found))
+    if len(links) > MAX_LINKED_TASKS:
+        return list(dict.fromkeys([*links[:MAX_LINKED_TASKS], _UNKNOWN]))
+    return links
+
+
 def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
     """Yield the tasks that a request, a signature or its options link to."""
     if not options:
@@ -159,10 +180,8 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
             for item in value:
                 yield from _find_in_signatures(item, queue)
         case {"task": str(name)} if name == excerpt(name, MAX_NAME_LENGTH):
-            options, kind, kwargs = value.get("options"), value.get("subtask_type"), value.get("kwargs")
-            if isinstance(options, dict):
-                route = (_as_text(options.get(key)) for key in ("queue", "exchange", "routing_key"))
-                queue = excerpt(" / ".join(dict.fromkeys(filter(None, route))), MAX_NAME_LENGTH) or queue
+            kind, kwargs = value.get("subtask_type"), value.get("kwargs")
+            queue = _describe_route(value.get("options")) or queue
             if kind in ("chain", "group", "chord") and name == f"celery.{kind}" and isinstance(kwargs, dict):
                 yield from _find_in_signatures([kwargs.get(key) for key in ("tasks", "header", "body", OMITTED)], queue)
             elif kind and (kind, name) != ("chunks", "celery.chunks"):
@@ -174,6 +193,14 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
             yield from _find_in_options(value)  # A chord also takes its other keys as options.
         case _ if value:  # Celery makes a signature of much else, such as a bare name.
             yield _UNKNOWN
+
+
+def _describe_route(options: Any) -> str:
+    """Return the queue, exchange and routing key that a signature's options name, or ""."""
+    if not isinstance(options, dict):
+        return ""
+    names = (_as_text(options.get(key)) for key in ("queue", "exchange", "routing_key"))
+    return excerpt(" / ".join(dict.fromkeys(filter(None, names))), MAX_NAME_LENGTH)
 
 
 def _find_in_built_in(name: str, kwargs: Any, queue: str) -> Iterator[tuple[str, str]]:
