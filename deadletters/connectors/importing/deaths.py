@@ -8,13 +8,13 @@ Locks: those of `lock_imports` unless a batch has only endings, then deliveries 
 """
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from uuid import UUID, uuid5
 
 from django.db import transaction
 
 from deadletters.common.digests import compute_message_digest
-from deadletters.connectors.base import Batch, ImportedMessage
+from deadletters.connectors.base import Batch, Ending, ImportedMessage
 from deadletters.connectors.celery.task_counts import count_deaths
 from deadletters.connectors.importing.matching import NAMESPACE, get_source_id
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
@@ -46,12 +46,7 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
         The batch's messages without the deaths that are settled or already stored, and the letters of the deliveries
         that have ended, or whose death is now certain.
     """
-    states = {
-        get_key(source, ending.running_id): LOGGED_PROBLEM
-        if ending.state == "SUCCESS" and ending.has_logged_problem
-        else ending.state
-        for ending in batch.endings
-    }
+    states = {get_key(source, ending.running_id): _get_state(ending) for ending in batch.endings}
     deaths = {get_key(source, message.failure_id): message for message in batch.messages if message.is_death}
     if not (keys := sorted({*states, *deaths})):
         return list(batch.messages), []
@@ -59,13 +54,8 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     letter_ids = [row.dead_letter_id for row in ended if row.state and row.dead_letter_id]
     if not deaths:
         return list(batch.messages), letter_ids
-    for delivery in (rows := list(TaskDelivery.objects.filter(key__in=deaths))):
-        death = deaths[delivery.key]
-        delivery.source_id, delivery.started_at = get_source_id(death.identity or ""), death.failed_at
-        if delivery.missed_checks and not batch.is_inferred:
-            delivery.missed_checks = 0
-            letter_ids += [delivery.dead_letter_id] if delivery.dead_letter_id else []
-    TaskDelivery.objects.bulk_update(rows, ["source_id", "started_at", "missed_checks"])
+    rows = list(TaskDelivery.objects.filter(key__in=deaths))
+    letter_ids += _save_deaths(rows, deaths, is_inferred=batch.is_inferred)
 
     unknown = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
     new_ids = _find_unsettled(source, [deaths[key] for key in unknown])
@@ -73,6 +63,28 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     if tasks := [death.type for death in deaths.values() if death.failure_id in new_ids]:
         transaction.on_commit(lambda: count_deaths(source, tasks), robust=True)  # Without the import's locks.
     return messages, letter_ids
+
+
+def _get_state(ending: Ending) -> str:
+    if ending.state == "SUCCESS" and ending.has_logged_problem:
+        return LOGGED_PROBLEM
+    return ending.state
+
+
+def _save_deaths(
+    deliveries: list[TaskDelivery], deaths: Mapping[UUID, ImportedMessage], *, is_inferred: bool
+) -> list[UUID]:
+    """Save each delivery's death, which has the same key. Return the letters whose death has become certain."""
+    letter_ids = []
+    for delivery in deliveries:
+        death = deaths[delivery.key]
+        delivery.source_id, delivery.started_at = get_source_id(death.identity or ""), death.failed_at
+        if delivery.missed_checks and not is_inferred:
+            delivery.missed_checks = 0
+            if delivery.dead_letter_id:
+                letter_ids.append(delivery.dead_letter_id)
+    TaskDelivery.objects.bulk_update(deliveries, ["source_id", "started_at", "missed_checks"])
+    return letter_ids
 
 
 def _find_unsettled(source: str, deaths: list[ImportedMessage]) -> set[str | None]:

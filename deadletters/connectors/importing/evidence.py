@@ -5,7 +5,7 @@ conclusions from all of them, so the order in which they arrive does not matter.
 """
 
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -163,6 +163,11 @@ def settle(letter_ids: Collection[UUID]) -> None:
     if changed:
         save_warnings(changed)
         apply_policies([letter.pk for letter in changed])
+    _close_letters(ended, obsolete_ids, now)
+
+
+def _close_letters(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID], now: datetime) -> None:
+    """Cancel the recoveries of `obsolete_ids`, and close the letters that `ended` lists by their final state."""
     # These recoveries were started without this evidence. If one may have been sent, wait for its first report.
     awaited_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
     retrying = RecoveryToken.objects.filter(
@@ -219,20 +224,27 @@ def _gather(letters: list[DeadLetter]) -> list[_Evidence]:
         "dead_letter", "cycle", "dequeued_at"
     ):
         evidence[letter_id].dequeued[str(cycle)] = dequeued_at
+    gathered = list(evidence.values())
+    _add_successes(gathered)
+    return gathered
 
+
+def _add_successes(gathered: list[_Evidence]) -> None:
+    """Set `successes` and `has_success`, from the successes with the ID of each letter's message."""
     messages = []
-    for letter in letters:
+    for evidence in gathered:
+        letter = evidence.letter
         key, digest = letter.original_id or letter.source_id, (letter.origin or {}).get("digest", "")
-        messages += [(letter, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
+        messages += [(evidence, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
     successes = find_successes(message for _, message in messages)
     remote_sources = RemoteSource.objects.values_list("name", flat=True)
-    for letter, message in messages:
+    for evidence, message in messages:
+        letter = evidence.letter
         for source, times in successes[message].items():
             if source == letter.source_table:
-                evidence[letter.pk].successes, evidence[letter.pk].has_success = times, True
+                evidence.successes, evidence.has_success = times, True
             elif (letter.origin or {}).get("side") == Side.BROKER and source not in remote_sources:
-                evidence[letter.pk].has_success = True
-    return list(evidence.values())
+                evidence.has_success = True
 
 
 def _has_done_before(warnings: list[dict[str, Any]] | None) -> bool:

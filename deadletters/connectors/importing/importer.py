@@ -119,9 +119,7 @@ def _import_batches(
     result, is_incomplete = ImportResult(), False
     with closing(connector.fetch(get_cursor(connector))) as batches:
         for batch in batches:
-            reported = [*batch.warnings, *(batch.warnings_if_interrupted if was_interrupted else ())]
-            warnings = [text for text in map(_clean, reported) if text not in result.warnings]
-            if warnings:
+            if warnings := _list_new_warnings(batch, result.warnings, was_interrupted=was_interrupted):
                 result.warnings += warnings
                 _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
             # A batch is stored even if the lease was lost, because returning it to a broker counts as a delivery.
@@ -131,10 +129,7 @@ def _import_batches(
             is_incomplete |= batch.is_incomplete
 
             elapsed = time.monotonic() - start
-            if connector.imports_exclusively and not state.update(lease_expires_at=Now() + LEASE):
-                raise ImportRunning("Another import has taken over, because a batch took too long.")
-            if elapsed > LEASE.seconds:  # A long import must not look like a silent connector.
-                state.update(last_import_at=Now(), has_backlog=True)
+            _keep_alive(connector, state, elapsed)
             if seconds is not None and elapsed >= seconds:
                 result.has_more = True
                 break
@@ -147,6 +142,13 @@ def _import_batches(
     else:
         state.update(last_import_at=Now(), has_backlog=False, caught_up_at=started_at)
     return result
+
+
+def _list_new_warnings(batch: Batch, known: list[str], *, was_interrupted: bool) -> list[str]:
+    reported = list(batch.warnings)
+    if was_interrupted:
+        reported += batch.warnings_if_interrupted
+    return [text for text in map(_clean, reported) if text not in known]
 
 
 def _store_and_acknowledge(
@@ -162,6 +164,14 @@ def _store_and_acknowledge(
     if batch.acknowledged_cursor is not None:
         state.update(cursor=batch.acknowledged_cursor)
     return counts
+
+
+def _keep_alive(connector: Connector, state: QuerySet[ConnectorState], elapsed: float) -> None:
+    """Record that an import is still running after `elapsed` seconds. Raises `ImportRunning` if its lease is lost."""
+    if connector.imports_exclusively and not state.update(lease_expires_at=Now() + LEASE):
+        raise ImportRunning("Another import has taken over, because a batch took too long.")
+    if elapsed > LEASE.seconds:  # A long import must not look like a silent connector.
+        state.update(last_import_at=Now(), has_backlog=True)
 
 
 @transaction.atomic

@@ -1,7 +1,7 @@
 """Build the rows that `deadletters_import` and `deadletters_pair_sightings` store. See `connectors.sql`."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -88,17 +88,13 @@ class RowBuilder:
 
     def describe_delivery(self, arrival: Arrival, match: Match, reported: list[LetterWarning | str]) -> dict[str, Any]:
         """Return the warnings to store, and the facts with which `evidence` clears those of other reports."""
-        message, failed_at = arrival.message, None
+        message = arrival.message
         # A broker's time can be that of an earlier failure, so the time of the import replaces it.
-        if arrival.side is not Side.BROKER and message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
-            failed_at = message.failed_at.astimezone(UTC).isoformat()
+        reported_at = None if arrival.side is Side.BROKER else _get_reported_time(message)
+        failed_at = reported_at.isoformat() if reported_at else None
         warnings: list[dict[str, Any]] = []
         codes: set[str] = set()
-        for each in reported:
-            code, text = ("", each) if isinstance(each, str) else each
-            code = code if code in _WARNING_CODES else WarningCode.OTHER
-            if len(warnings) >= MAX_WARNINGS and code in codes:
-                continue
+        for code, text in _select_warnings(reported):
             warning: dict[str, Any] = {"code": code, "text": self.excerpt(mask_tokens(text), _MAX_NOTICE_LENGTH)}
             if code == WarningCode.IN_FLIGHT:
                 delivery = str(match.token.cycle) if match.token else ORIGINAL_MESSAGE
@@ -148,13 +144,7 @@ class RowBuilder:
 
     def describe_message(self, arrival: Arrival, letter: Candidate | None) -> dict[str, Any]:
         message, name = arrival.message, self.connector.name
-        worker_view = None
-        try:
-            event_data = encode_bytes(message.body, limits=self.limits).json
-        except InvalidMessage:
-            event_data = build_placeholder(len(message.body))
-            if isinstance(message.decoded, dict | list):
-                worker_view = json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
+        event_data, worker_view = self.encode_body(message)
         headers = {
             key: value
             for key, value in message.headers.items()
@@ -163,10 +153,7 @@ class RowBuilder:
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         if parameters := get_parameters({"parameters": message.parameters}):
             metadata["parameters"] = parameters
-        failure, fingerprint, hashed_texts = self.prepare_failure(message)
-        secrets = self.find_secrets(arrival, letter, json.dumps(metadata), worker_view) if hashed_texts else None
-        if secrets and any(secrets.hide(text) != text for text in hashed_texts):
-            fingerprint = self.compute_fingerprint(message, failure, secrets.hide)
+        failure_columns = self.describe_failure(arrival, letter, metadata, worker_view)
 
         destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
@@ -174,6 +161,59 @@ class RowBuilder:
         warnings = list(message.warnings)
         if f'{{"{typed_json.APPROXIMATE}":' in json.dumps(metadata):
             warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
+        origin = self.describe_origin(arrival, headers, destination, unrecoverable_reason)
+        failed_at = _choose_failure_time(message)
+        return {
+            "message_type": self.get_type(message),
+            "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),
+            "destination": destination,
+            "stream_id": uuid5(NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
+            "event_data": event_data,
+            "decoded": worker_view,
+            "metadata": metadata,
+            "origin": origin,
+            "warnings": warnings,
+            "failed_at": failed_at and failed_at.isoformat(),
+            "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
+            **failure_columns,
+        }
+
+    def encode_body(self, message: ImportedMessage) -> tuple[str, str | None]:
+        """Return the JSON to store for a body and, if that is only a placeholder, the JSON of `message.decoded`."""
+        try:
+            return encode_bytes(message.body, limits=self.limits).json, None
+        except InvalidMessage:
+            placeholder = build_placeholder(len(message.body))
+            if not isinstance(message.decoded, dict | list):
+                return placeholder, None
+            return placeholder, json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
+
+    def describe_failure(
+        self, arrival: Arrival, letter: Candidate | None, metadata: dict[str, Any], worker_view: str | None
+    ) -> dict[str, Any]:
+        """Return the reason, the error and a fingerprint that does not depend on the message's secrets."""
+        message = arrival.message
+        failure, fingerprint, hashed_texts = self.prepare_failure(message)
+        secrets = self.find_secrets(arrival, letter, json.dumps(metadata), worker_view) if hashed_texts else None
+        if secrets and any(secrets.hide(text) != text for text in hashed_texts):
+            fingerprint = self.compute_fingerprint(message, failure, secrets.hide)
+        return {
+            "failure_reason": int(message.failure_reason),
+            "source_reason": message.reason if isinstance(message.reason, SourceReason) else None,
+            "error_text": failure.text if message.failure else None,
+            "error_line": self.mask_error_line(failure.text)[:MAX_LINE_LENGTH] if message.failure else None,
+            "failure_detail": failure.structure(),
+            "fingerprint": fingerprint.value,
+            "fingerprint_version": fingerprint.version,
+            "error_class": fingerprint.error_class,
+            "error_code": fingerprint.error_code,
+        }
+
+    def describe_origin(
+        self, arrival: Arrival, headers: dict[str, Any], destination: str | None, unrecoverable_reason: str
+    ) -> dict[str, Any]:
+        """Return the letter's `origin`, without its empty values."""
+        message = arrival.message
         origin = {
             "label": message.label or self.connector.label,
             "message_format": message.message_format or self.connector.message_format,
@@ -188,39 +228,7 @@ class RowBuilder:
             "is_rejected": message.is_rejected,
             **(arrival.task.get_facts() if arrival.task else {}),
         }
-        failed_at = None
-        if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
-            failed_at = message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
-            # A death has the time at which its task started, which alerts would take for old news. The time of the
-            # import is closer, but a receipt or an erasure since the start must still count as later.
-            if (
-                message.is_death
-                and not message.token
-                and not Erasure.objects.filter(started_at__gte=failed_at).exists()
-            ):
-                failed_at = None
-        return {
-            "message_type": self.get_type(message),
-            "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),
-            "destination": destination,
-            "stream_id": uuid5(NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
-            "event_data": event_data,
-            "decoded": worker_view,
-            "metadata": metadata,
-            "origin": {key: value for key, value in origin.items() if value},
-            "warnings": warnings,
-            "failure_reason": int(message.failure_reason),
-            "source_reason": message.reason if isinstance(message.reason, SourceReason) else None,
-            "error_text": failure.text if message.failure else None,
-            "error_line": self.mask_error_line(failure.text)[:MAX_LINE_LENGTH] if message.failure else None,
-            "failure_detail": failure.structure(),
-            "failed_at": failed_at and failed_at.isoformat(),
-            "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
-            "fingerprint": fingerprint.value,
-            "fingerprint_version": fingerprint.version,
-            "error_class": fingerprint.error_class,
-            "error_code": fingerprint.error_code,
-        }
+        return {key: value for key, value in origin.items() if value}
 
     def get_type(self, message: ImportedMessage) -> str:
         return self.excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"
@@ -286,6 +294,37 @@ class RowBuilder:
             for subject in original.subjects[: limits.subjects]
         )
         return replace(failure, subjects=subjects) if subjects else failure, fingerprint, hashed_texts
+
+
+def _select_warnings(reported: list[LetterWarning | str]) -> Iterator[tuple[str, str]]:
+    """Yield the code and the text of the first `MAX_WARNINGS` warnings, and then of those that have a new code."""
+    codes: set[str] = set()
+    for index, warning in enumerate(reported):
+        code, text = ("", warning) if isinstance(warning, str) else warning
+        if code not in _WARNING_CODES:
+            code = WarningCode.OTHER
+        if index < MAX_WARNINGS or code not in codes:
+            codes.add(code)
+            yield code, text
+
+
+def _get_reported_time(message: ImportedMessage) -> datetime | None:
+    """Return a message's `failed_at` in UTC, or None if it is missing or out of range."""
+    if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
+        return message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
+    return None
+
+
+def _choose_failure_time(message: ImportedMessage) -> datetime | None:
+    """Return the time to store for a failure, or None for the time of the import."""
+    failed_at = _get_reported_time(message)
+    if failed_at is None or not message.is_death:
+        return failed_at
+    # A death has the time at which its task started, which alerts would take for old news. The time of the import is
+    # closer, but a receipt or an erasure since the start must still count as later.
+    if message.token or Erasure.objects.filter(started_at__gte=failed_at).exists():
+        return failed_at
+    return None
 
 
 def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:

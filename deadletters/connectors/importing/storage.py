@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db import transaction
@@ -50,6 +50,13 @@ class ImportOutcome(StrEnum):
     CREATED = "created"
     REOPENED = "reopened"
     DUPLICATE = "duplicate"
+
+
+_OUTCOMES = {
+    Effect.CREATE: ImportOutcome.CREATED,
+    Effect.REOPEN: ImportOutcome.REOPENED,
+    Effect.PAIR: ImportOutcome.DUPLICATE,
+}
 
 
 class StoredMessage(NamedTuple):
@@ -128,21 +135,30 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
             other_letters.append({"token_id": arrival.token.id, "dead_letter_id": row["dead_letter_id"]})
         if match.effect is Effect.PAIR:
             pairs.append(row)
-            outcome = ImportOutcome.DUPLICATE
         else:
             rows.append(row)
             bodies.append(arrival.message.body)
-            outcome = ImportOutcome.CREATED if match.effect is Effect.CREATE else ImportOutcome.REOPENED
-        results[index] = StoredMessage(row["dead_letter_id"], outcome)
+        results[index] = StoredMessage(row["dead_letter_id"], _OUTCOMES[match.effect])
+    _write_rows(connector.name, rows, bodies, pairs, other_letters)
+    return results
+
+
+def _write_rows(
+    source: str,
+    rows: list[dict[str, Any]],
+    bodies: list[bytes],
+    pairs: list[dict[str, Any]],
+    other_letters: list[dict[str, Any]],
+) -> None:
+    """Create or reopen letters, pair sightings, and record the tokens that have returned with another letter."""
     if rows:
-        arguments = [connector.name, json.dumps(rows, default=str), bodies]
+        arguments = [source, json.dumps(rows, default=str), bodies]
         fetch_all("SELECT deadletters_import(%s, %s, %s::bytea[])", arguments)
     if pairs:
         fetch_all("SELECT deadletters_pair_sightings(%s)", [json.dumps(pairs, default=str)])
     if other_letters:
         fetch_all("SELECT deadletters_record_other_letters(%s)", [json.dumps(other_letters, default=str)])
         wakeups.wake_dispatcher()
-    return results
 
 
 def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> None:
