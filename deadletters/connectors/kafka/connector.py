@@ -163,27 +163,16 @@ class KafkaConnector(BrokerConnector):
         # A recreated topic repeats the offsets of the old one.
         occurrence = f"{reader.topics[topic]['id']} {position} {record.timestamp()[1]}"
         identity, variant = _identify_original(record, diagnosis, kept) or (position, occurrence)
-        token, message_type = None, diagnosis.type or get_message_type(latest) or diagnosis.topic or topic
-        # Frameworks copy headers to the records that a consumer writes, and other groups can read the same record.
-        if recovery and recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic):
-            groups = {consumer.group for consumer in self.consumers[topic] if consumer.topic == recovery.topic}
-            if not diagnosis.group and groups - {str(latest.get(GROUP_HEADER))}:
-                warnings.append(UNKNOWN_GROUP_WARNING)
-            elif diagnosis.group in ("", latest.get(GROUP_HEADER)):
-                token = latest.get(TOKEN_HEADER)
-                if diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
-                    identity, message_type = recovery.identity, recovery.type
-
+        consumer_queue = diagnosis.topic or topic
         route = self.update_route(Route(), topic, headers, properties)
         message = ImportedMessage(
             body=value or b"",
-            type=message_type,
+            type=diagnosis.type or get_message_type(latest) or consumer_queue,
             destination=route.destination,
             route=route,
-            consumer_queue=diagnosis.topic or topic,
+            consumer_queue=consumer_queue,
             identity=identity,
             variant=variant,
-            token=token if isinstance(token, str) else None,
             failure_id=occurrence,
             headers=headers,
             properties=properties,
@@ -191,14 +180,35 @@ class KafkaConnector(BrokerConnector):
             reason=SourceReason.DEAD_LETTER_QUEUE,
             failed_at=_choose_failure_time(record, diagnosis, reader),
             attempts=diagnosis.attempts,
-            stream=None if key is None else f"{diagnosis.topic or topic} {key.hex()}",
+            stream=None if key is None else f"{consumer_queue} {key.hex()}",
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
         )
+        # Frameworks copy headers to the records that a consumer writes.
+        if recovery and recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic):
+            message = self._link_to_letter(message, recovery, diagnosis, latest)
         if diagnosis.is_reference:
             reason = "Its share group did not copy the record's key and value to the dead-letter topic."
             return replace(message, destination=None, route=None, unrecoverable_reason=reason, warnings=())
         return message
+
+    def _link_to_letter(
+        self, message: ImportedMessage, recovery: _Recovery, diagnosis: Diagnosis, headers: Mapping[str, Any]
+    ) -> ImportedMessage:
+        """Give a failed recovery its letter's token and identity, unless another consumer group may have read it."""
+        intended_group = headers.get(GROUP_HEADER)
+        if not diagnosis.group:
+            consumers = self.consumers[message.imported_from]
+            groups = {consumer.group for consumer in consumers if consumer.topic == recovery.topic}
+            if groups - {str(intended_group)}:
+                return replace(message, warnings=[*message.warnings, UNKNOWN_GROUP_WARNING])
+        elif diagnosis.group != intended_group:
+            return message
+        if isinstance(token := headers.get(TOKEN_HEADER), str):
+            message = replace(message, token=token)
+        if not diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
+            return message
+        return replace(message, identity=recovery.identity, type=recovery.type)
 
     def update_route(
         self,

@@ -260,18 +260,18 @@ class Reader:
             return False
         partition, cursor = (topic, number), self.topics[topic]
         position = RecordPosition(offset, self._leader_epochs[partition] if error else event.leader_epoch())
-        if last := self._unverified.pop(partition, None):
-            # Compaction can also remove the record, but only another leader can have replaced it.
-            if position.leader_epoch != last.leader_epoch:
-                self._add_loss(
-                    f'Partition {number} of "{topic}" no longer has the last record that was imported, and other '
-                    "records may have taken its place. It is imported again from its beginning."
-                )
-                self._rewind(partition)
-                consumer.seek(TopicPartition(topic, number, self._starts[partition]))
-                return False
-            if position == last and not error:
-                return False
+        last = self._unverified.pop(partition, None)
+        # Compaction can also remove the last imported record, but only another leader can have replaced it.
+        if last and position.leader_epoch != last.leader_epoch:
+            self._add_loss(
+                f'Partition {number} of "{topic}" no longer has the last record that was imported, and other '
+                "records may have taken its place. It is imported again from its beginning."
+            )
+            self._rewind(partition)
+            consumer.seek(TopicPartition(topic, number, self._starts[partition]))
+            return False
+        if position == last and not error:
+            return False
         if not error:
             cursor["last_records"][str(number)] = position
         next_offset = cursor["offsets"][str(number)] = offset if error else offset + 1

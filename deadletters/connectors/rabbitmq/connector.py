@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from hashlib import sha256
 from ssl import CERT_REQUIRED
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from amqp import Message
@@ -409,37 +409,31 @@ class RabbitMQConnector(BrokerConnector):
         routing, warnings = _plan_route(session, delivery, diagnosis, destination)
         properties |= routing
         warnings = [*route.warnings, *warnings]
-        message_id = properties.get("message_id")
-        if task_id := get_task_id(headers, delivery.body, properties):
-            headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
-            message_id = message_id or task_id
-            if not identify_task(headers, delivery.body, properties.get("content_type")):
-                warnings.append(UNPAIRED_TASK_WARNING)
-        # An exchange can route copies of one message to several queues, and each copy can fail.
-        identity = f"{destination or queue}/{message_id}" if message_id else None
-        body, token = delivery.body, get_own_token(headers, task_id or headers.get("id"))
-        if not task_id and (actor_message := dramatiq.parse_message(body)):
-            body, token = actor_message.without_attempts(), actor_message.token or token
-            identity = actor_message.id or identity
+        contents = _read_contents(delivery, properties, destination or queue)
+        if contents.is_task and not identify_task(contents.headers, delivery.body, properties.get("content_type")):
+            warnings.append(UNPAIRED_TASK_WARNING)
+        if may_be_stored:
+            warnings.append(REPEAT_WARNING)
         return ImportedMessage(
-            body=body,
+            body=contents.body,
             type=route.type or destination or queue,
             destination=destination or None,
             route=route,
             unrecoverable_reason=reason,
-            identity=identity,
-            token=token,
-            variant="" if task_id else _describe_variant(delivery, diagnosis),  # A task must match its worker's report.
+            identity=contents.identity,
+            token=contents.token,
+            # A task must match its worker's report.
+            variant="" if contents.is_task else _describe_variant(delivery, diagnosis),
             failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
             is_first_fetch=not (delivery.is_repeat if diagnosis.failed_at else may_be_stored),
-            headers=headers,
+            headers=contents.headers,
             properties=properties,
             failure=diagnosis.failure,
             reason=diagnosis.reason,
             failed_at=diagnosis.failed_at,
             attempts=diagnosis.attempts,
             imported_from=queue,
-            warnings=[*warnings, REPEAT_WARNING] if may_be_stored else warnings,
+            warnings=warnings,
         )
 
     def redeliver(self, message: Redelivery) -> None:
@@ -511,13 +505,8 @@ class RabbitMQConnector(BrokerConnector):
             if isinstance(error, ChannelError) and properties.get("user_id") is not None and "user_id" in str(error):
                 self._refused_users.add(user)  # Only a user with the impersonator tag can name another.
                 return self._publish(body, headers, properties, queue, keys, requires_keys=requires_keys)
-            # These concern one message or queue. `NotReady` would suspend the redeliveries to every queue.
-            if isinstance(error, MessageNacked):
-                raise Terminal(f'RabbitMQ refused the message. The queue "{queue}" is full or unavailable.') from error
-            if isinstance(error, ChannelError):
-                raise Terminal(f"RabbitMQ refused the message: {error}") from error
-            if isinstance(error, OSError | AMQPError):
-                raise PublishUnconfirmed(f"RabbitMQ did not confirm the message: {error}") from error
+            if isinstance(error, MessageNacked | AMQPError | OSError):
+                raise _convert_publish_error(error, queue) from error
             raise
         self._idle_sessions[os.getpid()].append(session)
         if returned:
@@ -566,6 +555,15 @@ class RabbitMQConnector(BrokerConnector):
         return self._describe_error(error)
 
 
+def _convert_publish_error(error: Exception, queue: str) -> Exception:
+    """Return the exception for a failed publish. It is never `NotReady`, which would suspend every queue."""
+    if isinstance(error, MessageNacked):
+        return Terminal(f'RabbitMQ refused the message. The queue "{queue}" is full or unavailable.')
+    if isinstance(error, ChannelError):
+        return Terminal(f"RabbitMQ refused the message: {error}")
+    return PublishUnconfirmed(f"RabbitMQ did not confirm the message: {error}")
+
+
 def _build_route(
     diagnosis: Diagnosis, headers: Mapping[str, Any], properties: Mapping[str, Any], delivery_keys: Sequence[str]
 ) -> Route:
@@ -582,7 +580,7 @@ def _plan_route(
     session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str
 ) -> tuple[dict[str, Any], list[LetterWarning]]:
     """Return the properties that route a recovery as the message was routed, and any warnings about it."""
-    warnings, is_celery_task = [], bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
+    is_celery_task = bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
     if diagnosis.queue not in ("", destination):
         diagnosis = replace(diagnosis, routing_keys=(), expiration=None)
 
@@ -590,15 +588,7 @@ def _plan_route(
     if not keys and delivery.exchange:
         keys = [delivery.routing_key]  # Most consumers that move a message keep its key, as an alternate exchange does.
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
-    # A dead-letter routing key replaces the message's own. Spring only adds a prefix to it.
-    is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_framework
-    risk = "If it fails again, it may not return to the dead-letter queue."
-    if is_routed_by_key and not diagnosis.routing_keys:
-        text = f"Its original routing key was not recorded. {risk}"
-        warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
-    elif is_routed_by_key and (taken := set(keys) - set(usable_keys)):
-        text = f'It is sent without the routing key "{min(taken)}", which may be the name of a queue. {risk}'
-        warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
+    warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys)
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
         text = (
             f'Recovery adds the routing key "{destination}". If the message is retried through an exchange, other '
@@ -620,6 +610,49 @@ def _plan_route(
     elif diagnosis.expiration:
         route["expiration"] = diagnosis.expiration
     return route, warnings
+
+
+def _warn_of_lost_key(
+    delivery: _Delivery, diagnosis: Diagnosis, keys: Sequence[str], usable_keys: Sequence[str]
+) -> list[LetterWarning]:
+    """Return a warning if a recovery may lack the routing key that leads back to the dead-letter queue."""
+    # A dead-letter routing key replaces the message's own. Spring only adds a prefix to it.
+    is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_framework
+    if not is_routed_by_key:
+        return []
+    if not diagnosis.routing_keys:
+        problem = "Its original routing key was not recorded."
+    elif taken := set(keys) - set(usable_keys):
+        problem = f'It is sent without the routing key "{min(taken)}", which may be the name of a queue.'
+    else:
+        return []
+    text = f"{problem} If it fails again, it may not return to the dead-letter queue."
+    return [LetterWarning(WarningCode.MAY_NOT_RETURN, text)]
+
+
+class _Contents(NamedTuple):
+    """The fields of an `ImportedMessage` that depend on its framework. `is_task` is True for a Celery task."""
+
+    body: bytes
+    headers: dict[str, Any]
+    identity: str | None
+    token: str | None
+    is_task: bool
+
+
+def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: str) -> _Contents:
+    """Read a Celery task, a Dramatiq message or any other message that has failed in `queue`."""
+    body, headers = delivery.body, delivery.headers
+    if task_id := get_task_id(headers, body, properties):
+        headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
+    message_id = properties.get("message_id") or task_id
+    # An exchange can route copies of one message to several queues, and each copy can fail.
+    identity = f"{queue}/{message_id}" if message_id else None
+    token = get_own_token(headers, task_id or headers.get("id"))
+    if not task_id and (actor_message := dramatiq.parse_message(body)):
+        body, token = actor_message.without_attempts(), actor_message.token or token
+        identity = actor_message.id or identity
+    return _Contents(body, headers, identity, token, is_task=bool(task_id))
 
 
 def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:

@@ -134,19 +134,9 @@ def create_frame_writer(connection: Any, transport: Any) -> Callable[..., None]:
 
 def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
     """Return a value, and its entry in `header_types` if it needs one."""
-    value: Any = None
     if kind in ("F", "A"):
-        if not depth:
-            raise ValueError("The headers are nested too deeply.")
-        content = _read_bytes(stream, "I")
-        stream, types = BytesIO(content), {}
-        items: dict[Any, Any] = {}
-        while stream.tell() < len(content):
-            key = _as_text(_read_bytes(stream, "B")) if kind == "F" else len(items)
-            items[key], item_type = _read_field(stream, stream.read(1).decode(), depth - 1)
-            if item_type:
-                types[str(key)] = item_type
-        return items if kind == "F" else list(items.values()), types
+        return _read_container(stream, kind, depth)
+    value: Any = None
     if kind in ("S", "x"):
         value = _read_bytes(stream, "I")
         value = _as_text(value) if kind == "S" else value
@@ -160,6 +150,21 @@ def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
     elif kind != "V":
         value = _read_number(stream, _NUMBERS[kind])
     return value, None if kind == _get_default_type(value) else kind
+
+
+def _read_container(stream: BytesIO, kind: str, depth: int) -> tuple[Any, dict[str, Any]]:
+    """Return a table ("F") or an array ("A"), and the types of the items that need an entry in `header_types`."""
+    if not depth:
+        raise ValueError("The headers are nested too deeply.")
+    content = _read_bytes(stream, "I")
+    stream, types = BytesIO(content), {}
+    items: dict[Any, Any] = {}
+    while stream.tell() < len(content):
+        key = _as_text(_read_bytes(stream, "B")) if kind == "F" else len(items)
+        items[key], item_type = _read_field(stream, stream.read(1).decode(), depth - 1)
+        if item_type:
+            types[str(key)] = item_type
+    return items if kind == "F" else list(items.values()), types
 
 
 def _write_field(value: Any, recorded_type: Any) -> bytes:

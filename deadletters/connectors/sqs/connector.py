@@ -322,14 +322,7 @@ def _convert(
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
     headers, report, destination = contents.headers, contents.report, route.destination
     attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
-    if failure := report.failure or aws.read_attributes(headers):
-        reason = SourceReason.DEAD_LETTER_QUEUE
-    else:
-        reason = SourceReason.MAX_RECEIVES_EXCEEDED if attempts > 0 else SourceReason.DEAD_LETTER_QUEUE
-        failure = Failure(
-            message=f"The message was moved to the dead-letter queue {queue}.",
-            detail={CUSTOM_KEY: f"sqs {destination or queue}"},
-        )
+    failure, reason = _describe_failure(contents, queue, destination, attempts)
     types = {name: item["DataType"] for name, item in attributes.items()}
     properties: dict[str, Any] = {**system, "MessageAttributeTypes": types}
     if contents.wrapper:
@@ -355,30 +348,50 @@ def _convert(
     )
     # With a token among its attributes, the message belongs to a letter that holds the unopened envelope.
     if imported.token is None and (task := open_envelope(message["Body"])):
-        body, task_headers, properties = task
-        routing = properties["envelope"]["properties"].get("delivery_info")
-        return replace(
-            imported,
-            body=body,
-            headers={name: value for name, value in task_headers.items() if name not in ARGUMENT_HEADERS},
-            properties={**imported.properties, **properties, "MessageAttributes": headers},
-            token=get_own_token(task_headers, task_headers.get("id") or get_task_id(task_headers, body, properties)),
-            # The name of the SQS queue can have a prefix, and has no dots.
-            consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
-        )
-
-    if contents.has_token_in_wrapper:
+        return _convert_task(imported, *task)
+    if contents.has_token_in_wrapper or _has_room_for_token(imported, attributes, size_limit):
         return imported
-    kept = remove_failure_headers(attributes)
-    size = len(imported.body) + sum(
-        len(part if isinstance(part, bytes) else part.encode())
-        for name, item in kept.items()
-        if name != TOKEN_HEADER
-        for part in (name, item["DataType"], headers[name])
+    return replace(imported, warnings=[*warnings, NO_ROOM_WARNING])
+
+
+def _describe_failure(
+    contents: envelopes.Contents, queue: str, destination: str | None, attempts: int
+) -> tuple[Failure, SourceReason]:
+    """Return the error that a framework or AWS has recorded, or else one that names the dead-letter queue."""
+    if failure := contents.report.failure or aws.read_attributes(contents.headers):
+        return failure, SourceReason.DEAD_LETTER_QUEUE
+    failure = Failure(
+        message=f"The message was moved to the dead-letter queue {queue}.",
+        detail={CUSTOM_KEY: f"sqs {destination or queue}"},
     )
-    if len(kept.keys() - {TOKEN_HEADER}) >= MAX_ATTRIBUTES or size + TOKEN_BYTES > size_limit:
-        return replace(imported, warnings=[*warnings, NO_ROOM_WARNING])
-    return imported
+    reason = SourceReason.MAX_RECEIVES_EXCEEDED if attempts > 0 else SourceReason.DEAD_LETTER_QUEUE
+    return failure, reason
+
+
+def _convert_task(
+    imported: ImportedMessage, body: bytes, headers: dict[str, Any], properties: dict[str, Any]
+) -> ImportedMessage:
+    """Replace kombu's envelope with the Celery task that `open_envelope` has found in it."""
+    routing = properties["envelope"]["properties"].get("delivery_info")
+    return replace(
+        imported,
+        body=body,
+        headers={name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS},
+        properties={**imported.properties, **properties, "MessageAttributes": imported.headers},
+        token=get_own_token(headers, headers.get("id") or get_task_id(headers, body, properties)),
+        # The name of the SQS queue can have a prefix, and has no dots.
+        consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
+    )
+
+
+def _has_room_for_token(imported: ImportedMessage, attributes: Mapping[str, Any], size_limit: int) -> bool:
+    """Return True if a recovery with a token stays within the limits on the number of attributes and on the size."""
+    kept = {name: item for name, item in remove_failure_headers(attributes).items() if name != TOKEN_HEADER}
+    size = len(imported.body) + TOKEN_BYTES
+    for name, item in kept.items():
+        parts = (name, item["DataType"], imported.headers[name])
+        size += sum(len(part if isinstance(part, bytes) else part.encode()) for part in parts)
+    return len(kept) < MAX_ATTRIBUTES and size <= size_limit
 
 
 def _build_request(message: Redelivery) -> dict[str, Any]:
