@@ -16,7 +16,7 @@ from deadletters.common.typed_json import MAX_DEPTH
 from deadletters.connectors.base import ImportedMessage, Receipt, Refusal, Retry, Success
 from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.importing.importer import store_records
-from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
+from deadletters.connectors.importing.records import ParsedRecord, RunningTask, build_batch, parse_record, parse_running
 from deadletters.connectors.importing.storage import lock_imports, try_lock_source
 from deadletters.connectors.remote import admission, claims
 from deadletters.connectors.remote.admission import SourceBusy
@@ -115,14 +115,19 @@ def store_batch(source: str, texts: list[str], url: str, *, was_queued: bool, ga
         with statement_timeout(TIMEOUT_SECONDS):
             claims.acknowledge(source, acknowledgements)
     if running:
-        with statement_timeout(TIMEOUT_SECONDS):
-            refused = save_running(source, running, url)
-        for result in results:
-            if result["record_id"] in refused:
-                result.update(outcome="refused", detail="the source has too many running records")
+        _commit_running(source, running, url, results)
     if records:
         _commit_in_turn(source, records, was_queued=was_queued, gather=gather)
     return results
+
+
+def _commit_running(source: str, running: list[RunningTask], url: str, results: list[dict[str, Any]]) -> None:
+    """Commit running records, and change the results of those for which the source has no room."""
+    with statement_timeout(TIMEOUT_SECONDS):
+        refused = save_running(source, running, url)
+    for result in results:
+        if result["record_id"] in refused:
+            result.update(outcome="refused", detail="the source has too many running records")
 
 
 def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: bool, gather: bool) -> None:

@@ -162,22 +162,26 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     cutoff = database_now() - timedelta(seconds=conf().transport_max_wait_seconds)
     results = []
     for delivery in _lease(accepted, uuid4(), uuid4()):
-        row = delivery.row
-        _, _, outcome, error = accepted[row.message_id]
-        failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
-        if outcome == "published":
-            results.append(Result(delivery, OutcomeKind.SUCCESS, row.attempts + 1))
-        elif outcome == "unconfirmed":  # The next claim holds the letter, unless a receipt arrives first.
-            results.append(Result(delivery, OutcomeKind.UNCONFIRMED, row.attempts + 1, failure=failure))
-        elif outcome == "refused":
-            results.append(_end(delivery, failure.message))
-        elif row.message_id in overtaken or states[row.message_id].created_at < cutoff:
-            # An overtaken row that stayed in the queue would later count as possibly sent.
-            message = f"The message could not be published in time: {error}"
-            results.append(_end(delivery, message, cause=Cause.ATTEMPTS_EXHAUSTED))
-        else:
-            results.append(Result(delivery, OutcomeKind.RELEASED, row.attempts, failure=failure, delay=RELEASE_DELAY))
+        message_id = delivery.row.message_id
+        # An overtaken row that stayed in the queue would later count as possibly sent.
+        can_wait = message_id not in overtaken and states[message_id].created_at >= cutoff
+        results.append(_build_result(delivery, accepted[message_id], can_wait=can_wait))
     record.write(results)
+
+
+def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_wait: bool) -> Result:
+    """Return the result of an acknowledged recovery. One that was released returns to the queue if it `can_wait`."""
+    outcome, error, attempts = acknowledgement.outcome, acknowledgement.error, delivery.row.attempts
+    if outcome == "published":
+        return Result(delivery, OutcomeKind.SUCCESS, attempts + 1)
+    failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
+    if outcome == "unconfirmed":  # The next claim holds the letter, unless a receipt arrives first.
+        return Result(delivery, OutcomeKind.UNCONFIRMED, attempts + 1, failure=failure)
+    if outcome == "refused":
+        return _end(delivery, failure.message)
+    if not can_wait:
+        return _end(delivery, f"The message could not be published in time: {error}", cause=Cause.ATTEMPTS_EXHAUSTED)
+    return Result(delivery, OutcomeKind.RELEASED, attempts, failure=failure, delay=RELEASE_DELAY)
 
 
 def end_overtaken(source: str, tokens: Iterable[object]) -> None:
