@@ -286,11 +286,7 @@ def save_version(
         raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
 
     if letter.origin and restore != 1:
-        original = versions.get_text(dead_letter_id, 1 if letter.edited_version else None)
-        if payload:
-            check_task_edit(letter, original, payload.raw.decode() if payload.raw else payload.json)
-        else:
-            check_task_edit(letter, original, versions.get_text(dead_letter_id, restore))
+        _check_imported_version(letter, payload, restore)
 
     content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
     version = fetch_value(
@@ -311,3 +307,12 @@ def save_version(
         reason=reason,
     )
     return int(version)
+
+
+def _check_imported_version(letter: DeadLetter, payload: EncodedPayload | None, restore: int | None) -> None:
+    """Check a new `payload`, or else version `restore`, against the original of an imported letter."""
+    original = versions.get_text(letter.pk, 1 if letter.edited_version else None)
+    if payload:
+        check_task_edit(letter, original, payload.raw.decode() if payload.raw else payload.json)
+    else:
+        check_task_edit(letter, original, versions.get_text(letter.pk, restore))

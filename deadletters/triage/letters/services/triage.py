@@ -110,34 +110,28 @@ def recover(
     if destination and not blocking_status:
         choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
         letter = _lock_letter(letter.pk, None)
-    elif letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
-        letter = _lock_letter(letter.pk, row_version if letter.destination else None)
-    warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
-    if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
-        result = RecoverResult.HAS_WARNINGS
-    elif not blocking_status and transitions.is_call_in_run(letter.pk):
-        result = RecoverResult.SAME_CALL_RUNNING
     else:
-        result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
-    after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}
+        letter = _refresh_destination(letter, row_version)
+
+    if blocking_status:
+        result = RecoverResult(blocking_status)
+        warnings: list[str] = []
+    else:
+        result, warnings = _send(letter, actor, acknowledge_warnings=acknowledge_warnings)
+    after: dict[str, Any] = {"outcome": str(result)}
+    if warnings:
+        after["warnings"] = len(warnings)
     if (by_name or by_position) and result is RecoverResult.SENT:
-        choice = {"by_name" if by_name else "by_position": True}
-        letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
-        after.update(choice)
+        after |= _save_call_choice(letter, by_name=by_name)
     is_queued = result is RecoverResult.SENT or (result is RecoverResult.RECOVERING and not destination)
     if ignore_eta and is_queued and transitions.ignore_etas([letter.pk]):
         result = RecoverResult.SENT
         after |= {"outcome": str(result), "ignore_eta": True}
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
-    if result is RecoverResult.HAS_WARNINGS:
-        return RecoverResponse(result=result, warnings=warnings)
+
     if result is not RecoverResult.SENT:
-        recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")
-        by, at = recoveries.values_list("recovery_actor", "recovery_sent_at").last() or ("", None)
-        return RecoverResponse(result=result, by=by or "", at=at)
-    # Imported letters are redelivered through the outbox, and broker letters through the inbox.
-    source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
-    wakeups.wake(Source.INBOX if source == Source.BROKER else source)
+        return _explain_rejection(letter, result, warnings)
+    _wake_drainer(letter)
     return RecoverResponse(result=result)
 
 
@@ -148,6 +142,45 @@ def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) 
         raise field_error("by_name", _("applies only after a worker has refused arguments that would fit by name"))
     if by_position and letter.refusal_code != SIGNATURE_CHANGED:
         raise field_error("by_position", _("applies only after a worker has refused the task's arguments"))
+
+
+def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLetter:
+    """Bring the destination of an imported letter up to date, and return the current letter."""
+    if letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
+        # The user's version is stale only if it showed another destination.
+        return _lock_letter(letter.pk, row_version if letter.destination else None)
+    return letter
+
+
+def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tuple[RecoverResult, list[str]]:
+    """Try to recover a letter whose status allows it. Return the result and the letter's masked warnings."""
+    warnings = [] if letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
+    if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
+        return RecoverResult.HAS_WARNINGS, warnings
+    if transitions.is_call_in_run(letter.pk):
+        return RecoverResult.SAME_CALL_RUNNING, warnings
+    return RecoverResult(transitions.recover(letter.pk, actor.name) or ""), warnings
+
+
+def _save_call_choice(letter: DeadLetter, *, by_name: bool) -> dict[str, bool]:
+    """Mark the letter's newest token as a recovery by name or else by position, and return the changed column."""
+    choice = {"by_name" if by_name else "by_position": True}
+    letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
+    return choice
+
+
+def _explain_rejection(letter: DeadLetter, result: RecoverResult, warnings: Sequence[str]) -> RecoverResponse:
+    if result is RecoverResult.HAS_WARNINGS:
+        return RecoverResponse(result=result, warnings=warnings)
+    recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")
+    by, at = recoveries.values_list("recovery_actor", "recovery_sent_at").last() or ("", None)
+    return RecoverResponse(result=result, by=by or "", at=at)
+
+
+def _wake_drainer(letter: DeadLetter) -> None:
+    # Imported letters are redelivered through the outbox, and broker letters through the inbox.
+    source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
+    wakeups.wake(Source.INBOX if source == Source.BROKER else source)
 
 
 @transaction.atomic
@@ -213,12 +246,7 @@ def change_letter(
         if action or disposition not in _ACTION_BY_DISPOSITION:
             raise field_error("operator_disposition", _("is invalid, or was given together with an action"))
         action = _ACTION_BY_DISPOSITION[disposition]
-    requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
-    for name in entered.keys() - (requested[action].fields if action else ()):
-        setter = next((each for each in TRIAGE_ACTIONS.values() if name in each.fields and not each.values), None)
-        if setter is None:
-            raise field_error(name, _("cannot be changed"), code="read_only")
-        requested[setter.name] = setter
+    requested = _collect_actions(action, entered)
     for permission in [each.permission for each in requested.values()] or [permissions.TRIAGE]:
         actor = authorize_letter(user, permission, dead_letter_id)
 
@@ -236,6 +264,17 @@ def change_letter(
         text = " ".join([message, *map(mask_text, letter.get_warnings())])
         raise ValidationError({"action": ValidationError(text, code="has_warnings")})
     return save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
+
+
+def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Action]:
+    """Return, by name, `action` and the actions that set the other entered fields."""
+    requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
+    for name in entered.keys() - (requested[action].fields if action else ()):
+        setter = next((each for each in TRIAGE_ACTIONS.values() if name in each.fields and not each.values), None)
+        if setter is None:
+            raise field_error(name, _("cannot be changed"), code="read_only")
+        requested[setter.name] = setter
+    return requested
 
 
 def get_action(name: str, choices: Mapping[str, Action]) -> Action:
@@ -270,22 +309,28 @@ def save_values(
 
     for (columns, is_reopened, _status), ids in ids_by_columns.items():
         updates = {name: changes[ids[0]].after[name] for name in columns}
-        if updates.keys() & {"operator_disposition", "recovery_status"}:
-            updates |= _get_decision_columns(values, is_reopened=is_reopened)
-        if "recovery_status" not in updates:
-            updates.pop("last_event", None)  # A recovery stays cancelled.
-        if is_reopened:
-            _copy_group_holds(ids)
-            mark_done_before(ids)
-        DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
-        if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
-            transitions.unblock_streams(ids)
+        _update_letters(ids, updates, values, is_reopened=is_reopened)
     apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
-    changes |= _cancel_recoveries(letters, changes) if cancels_recovery(values) else {}
+    if cancels_recovery(values):
+        changes |= _cancel_recoveries(letters, changes)
     if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
     record_changes("triage", changes, actor, reason)
     return changes
+
+
+def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[str, Any], *, is_reopened: bool) -> None:
+    """Write `updates`, which are the `values` that differ for these letters, and the columns that follow from them."""
+    if updates.keys() & {"operator_disposition", "recovery_status"}:
+        updates |= _get_decision_columns(values, is_reopened=is_reopened)
+    if "recovery_status" not in updates:
+        updates.pop("last_event", None)  # A recovery stays cancelled.
+    if is_reopened:
+        _copy_group_holds(ids)
+        mark_done_before(ids)
+    DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
+    if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
+        transitions.unblock_streams(ids)
 
 
 def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, ChangeSet]) -> dict[UUID, ChangeSet]:
