@@ -170,21 +170,26 @@ def regroup_revised() -> None:
     """
     deadline = time.monotonic() + REFINGERPRINT_SECONDS
     for row in select_revised().select_related("group")[:BATCH_SIZE]:
-        remaining = _select_errors().filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
-        sample = list(remaining.filter(pk__in=[row.group.sample_letter_id]))  # Its error keeps the group's URL.
-        while time.monotonic() < deadline:
-            moves: defaultdict[str, list[DeadLetter]] = defaultdict(list)
-            fingerprints = {}
-            letters = [*sample, *remaining.order_by("-dead_lettered_at")[:BATCH_SIZE]]
-            for letter, fingerprint in _compute_fingerprints(letters, deadline):
-                if fingerprint.value != row.fingerprint:
-                    moves[fingerprint.value].append(letter)
-                    fingerprints[fingerprint.value] = fingerprint
-            if not moves:
-                select_revised().filter(pk=row.pk).update(is_revised=False)
-            if not sum(len(_move_letters(batch, row.pk, fingerprints[value])) for value, batch in moves.items()):
-                break
-            sample = []
+        _regroup_letters(row, deadline)
+
+
+def _regroup_letters(row: GroupFingerprint, deadline: float) -> None:
+    """Move the letters of one revised fingerprint in batches, until a batch moves none or the time is up."""
+    remaining = _select_errors().filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
+    sample = list(remaining.filter(pk__in=[row.group.sample_letter_id]))  # Its error keeps the group's URL.
+    while time.monotonic() < deadline:
+        moves: defaultdict[str, list[DeadLetter]] = defaultdict(list)
+        fingerprints = {}
+        letters = [*sample, *remaining.order_by("-dead_lettered_at")[:BATCH_SIZE]]
+        for letter, fingerprint in _compute_fingerprints(letters, deadline):
+            if fingerprint.value != row.fingerprint:
+                moves[fingerprint.value].append(letter)
+                fingerprints[fingerprint.value] = fingerprint
+        if not moves:
+            select_revised().filter(pk=row.pk).update(is_revised=False)
+        if not sum(len(_move_letters(batch, row.pk, fingerprints[value])) for value, batch in moves.items()):
+            break
+        sample = []
 
 
 def _select_errors() -> QuerySet[Any]:

@@ -100,7 +100,6 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
     if truncated:
         timestamps = FailureGroup.objects.order_by("-last_seen_at").values("last_seen_at")
         groups = groups.filter(last_seen_at__gte=timestamps[SCAN_LIMIT - 1 : SCAN_LIMIT])
-    total = 0 if source else groups[: COUNT_CAP + 1].count()
 
     cursors: Sequence[Cursor | CountCursor]
     if source:
@@ -108,20 +107,9 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
         cursors, total = rank_in_source(
             source, filters.sort, filters.size + 1, now=now, group_ids=group_ids, after=filters.after
         )
-    elif column := _TIME_SORTS.get(filters.sort):
-        if isinstance(filters.after, Cursor):
-            groups = groups.filter(**{f"{column}__lte": filters.after.at})
-            groups = groups.exclude(**{column: filters.after.at}, pk__gte=filters.after.id)
-        rows = groups.order_by(f"-{column}", "-pk").values_list(column, "pk")[: filters.size + 1]
-        cursors = [Cursor(at=timestamp, id=group_id) for timestamp, group_id in rows]
     else:
-        cursors = rank_by_count(
-            filters.sort,
-            filters.size + 1,
-            now=now,
-            group_ids=list(groups.values_list("pk", flat=True)) if truncated or not filters.is_empty else None,
-            after=filters.after if isinstance(filters.after, CountCursor) else None,
-        )
+        total = groups[: COUNT_CAP + 1].count()
+        cursors = _rank_across_sources(groups, filters, now=now, truncated=truncated)
 
     visible = cursors[: filters.size]
     return CursorPage(
@@ -138,6 +126,22 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
         is_indexing=bool(filters.q) and search.has_stale_rows(FailureGroup),
         scan_limit=SCAN_LIMIT,
     )
+
+
+def _rank_across_sources(
+    groups: QuerySet[FailureGroup], filters: GroupFilter, *, now: datetime, truncated: bool
+) -> Sequence[Cursor | CountCursor]:
+    """Return the cursors of a page of `groups`, and one more if there is a next page."""
+    limit = filters.size + 1
+    if column := _TIME_SORTS.get(filters.sort):
+        if isinstance(filters.after, Cursor):
+            groups = groups.filter(**{f"{column}__lte": filters.after.at})
+            groups = groups.exclude(**{column: filters.after.at}, pk__gte=filters.after.id)
+        rows = groups.order_by(f"-{column}", "-pk").values_list(column, "pk")[:limit]
+        return [Cursor(at=timestamp, id=group_id) for timestamp, group_id in rows]
+    group_ids = list(groups.values_list("pk", flat=True)) if truncated or not filters.is_empty else None
+    after = filters.after if isinstance(filters.after, CountCursor) else None
+    return rank_by_count(filters.sort, limit, now=now, group_ids=group_ids, after=after)
 
 
 def rank_by_count(

@@ -16,6 +16,7 @@ from deadletters.triage.letters.queries.rows import LetterRow
 RECOVERABLE_STATUSES = ACTIONS["recover"].statuses
 RECOVERABLE_COUNT_LIMIT = 1_000
 """Above this many matches, recoverable letters are not counted separately, because that means reading every row."""
+_IS_RECOVERABLE = Q(recovery_status__in=RECOVERABLE_STATUSES)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,18 +50,9 @@ def count_letters(
     if stored_count := read_counters(filters):
         return stored_count
     querysets = querysets or listing.get_querysets(filters, now)
-    is_recoverable = Q(recovery_status__in=RECOVERABLE_STATUSES)
-
     cap = listing.SEARCH_COUNT_CAP if filters.search_text or filters.reads_payloads else listing.COUNT_CAP
     if listing.requires_scan(filters) and not exactly:
-        # A scan reads every row anyway, so both numbers come from one pass.
-        total = recoverable = 0
-        for letters in querysets:
-            statuses = letters.values("recovery_status")[: cap + 1 - total]
-            counts = statuses.aggregate(total=Count("*"), recoverable=Count("recovery_status", filter=is_recoverable))
-            total += counts["total"]
-            recoverable += counts["recoverable"]
-        return LetterCount(total=total, recoverable=recoverable, is_capped=total > cap)
+        return _count_by_scan(querysets, cap)
 
     if exactly:
         total = sum(letters.count() for letters in querysets)
@@ -69,11 +61,22 @@ def count_letters(
     is_capped = not exactly and total > cap
     if filters.status:
         recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
-    elif total > RECOVERABLE_COUNT_LIMIT:
+        return LetterCount(total=total, recoverable=recoverable, is_capped=is_capped)
+    if total > RECOVERABLE_COUNT_LIMIT:
         return LetterCount(total=total, recoverable=total, is_capped=is_capped, is_recoverable_exact=False)
-    else:
-        recoverable = listing.count_capped([letters.filter(is_recoverable) for letters in querysets]) if total else 0
+    recoverable = listing.count_capped([letters.filter(_IS_RECOVERABLE) for letters in querysets]) if total else 0
     return LetterCount(total=total, recoverable=recoverable, is_capped=is_capped)
+
+
+def _count_by_scan(querysets: Sequence[QuerySet[DeadLetter]], cap: int) -> LetterCount:
+    # A scan reads every row anyway, so both numbers come from one pass.
+    total = recoverable = 0
+    for letters in querysets:
+        statuses = letters.values("recovery_status")[: cap + 1 - total]
+        counts = statuses.aggregate(total=Count("*"), recoverable=Count("recovery_status", filter=_IS_RECOVERABLE))
+        total += counts["total"]
+        recoverable += counts["recoverable"]
+    return LetterCount(total=total, recoverable=recoverable, is_capped=total > cap)
 
 
 def read_counters(filters: LetterFilter) -> LetterCount | None:

@@ -369,9 +369,13 @@ def _apply_indexed_filters(
     letters = _apply_indexed_search(letters, filters)
     if filters.group_id is None:
         return [letters]
+    return _split_by_fingerprint(letters, filters.group_id)
 
-    merged_into = GroupAlias.objects.filter(alias=filters.group_id).values("group")
-    fingerprints = GroupFingerprint.objects.filter(group=Coalesce(merged_into, Value(filters.group_id, UUIDField())))
+
+def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequence[QuerySet[DeadLetter]]:
+    """Return the letters of a group as one queryset for each fingerprint, or as one empty queryset."""
+    merged_into = GroupAlias.objects.filter(alias=group_id).values("group")
+    fingerprints = GroupFingerprint.objects.filter(group=Coalesce(merged_into, Value(group_id, UUIDField())))
     return [
         letters.filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
         for row in fingerprints.order_by("-version", "fingerprint")[:MAX_FINGERPRINTS]

@@ -117,15 +117,20 @@ def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_error
     events = _sort_events(event for event in events if before is None or event.at < before)
     older_than = events[PAGE_SIZE - 1].at if len(events) > PAGE_SIZE else None
     page = _collapse_attempts(event for event in events if older_than is None or event.at >= older_than)
-
-    # The page shows the current error at the top, so an error is repeated here only where it changes.
-    previous_error = mask_error_line(letter.error_text or "")
-    for index, event in enumerate(page):
-        if event.text and (event.attempts or event.kind == "dead-lettered"):
-            if mask_error_line(event.text) == previous_error:
-                page[index] = replace(event, text="")
-            previous_error = mask_error_line(event.text)
+    page = list(_hide_repeated_errors(page, letter.error_text or ""))
     return Timeline(events=page, truncated=older_than is not None, older_than=older_than)
+
+
+def _hide_repeated_errors(events: Iterable[Event], current_error: str) -> Iterator[Event]:
+    """Keep an error only where it changes, because the page shows the current error at the top."""
+    previous_error = mask_error_line(current_error)
+    for event in events:
+        if event.text and (event.attempts or event.kind == "dead-lettered"):
+            error = mask_error_line(event.text)
+            yield replace(event, text="") if error == previous_error else event
+            previous_error = error
+        else:
+            yield event
 
 
 def for_message(message_id: UUID) -> Timeline:
@@ -225,17 +230,16 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
     if outcome == RecoveryOutcome.REDELIVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="sent", title=str(RecoveryOutcome.REDELIVERED.label))
     if occurrence.recovery_sent_at:
-        title = _("Recovery sent")
-        if outcome and outcome not in (RecoveryOutcome.RECOVERED, RecoveryOutcome.REDELIVERED):
-            title += f", {get_label(outcome)}"
-        yield Event(
-            at=occurrence.recovery_sent_at,
-            kind="sent",
-            title=title,
-            text=occurrence.skip_reason or "" if outcome == RecoveryOutcome.SKIPPED else "",
-            by=occurrence.recovery_actor or "",
-            run=run_id,
-        )
+        yield _build_sent_event(occurrence, occurrence.recovery_sent_at, run_id)
+
+
+def _build_sent_event(occurrence: Occurrence, sent_at: datetime, run_id: UUID | None) -> Event:
+    title, outcome = _("Recovery sent"), occurrence.outcome
+    if outcome and outcome not in (RecoveryOutcome.RECOVERED, RecoveryOutcome.REDELIVERED):
+        title += f", {get_label(outcome)}"
+    skip_reason = occurrence.skip_reason if outcome == RecoveryOutcome.SKIPPED else None
+    by = occurrence.recovery_actor or ""
+    return Event(at=sent_at, kind="sent", title=title, text=skip_reason or "", by=by, run=run_id)
 
 
 def _build_earlier_recoveries(letter: DeadLetter, secrets: Secrets) -> Iterator[Event]:

@@ -236,28 +236,19 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
     lane_field = pauses.LANE_FIELDS[Source(source)]
     lanes = {getattr(row, lane_field) for row in rows} - {None}
     source_pause, lane_pauses = pauses.get_for_lanes(source, lanes, now)
-    worker_ids = {
-        row.pk: row.stream_instance if row.stream_id else row.instance_id for row in rows if row.state == "in_flight"
-    }
+    worker_ids = {row.pk: _get_worker_id(row) for row in rows if row.state == "in_flight"}
     workers_by_id = ServiceInstance.objects.in_bulk(set(worker_ids.values()))
     last_outcomes = _get_last_outcomes([row for row in rows if row.state == "delayed"])
-    unreachable: set[str] = set()
-    if source == Source.OUTBOX:
-        destinations = Destination.objects.filter(name__in=lanes).exclude(state=CircuitState.CLOSED)
-        unreachable = set(destinations.values_list("name", flat=True))
+    unreachable = _find_unreachable(source, lanes)
 
     errors = hide_in_message_errors(source, [(row.pk, row.error_line) for row in rows if row.error_line])
     events = perspectives.describe_events(rows) if source == PERSPECTIVES else {}
     messages = []
     for row in rows:
-        error = row.error_line and errors[row.pk, row.error_line]
         name = row.perspective_name if source == PERSPECTIVES else row.message_type
         lane = getattr(row, lane_field)
         limits = conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)
         in_flight = row.state == "in_flight"
-        attempt = attempts_used(row.attempts, row.delays, row.releases + row.suspect)
-        if not (in_flight and row.started_at):  # Only a recorded start is already included in `attempts`.
-            attempt += 1
         messages.append(
             QueuedMessage(
                 id=row.pk,
@@ -274,11 +265,11 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 cycle=row.cycle,
                 sent_at=row.received_at if source == Source.INBOX else row.created_at,
                 started_at=row.started_at if in_flight else None,
-                attempt=max(attempt, 1),
+                attempt=_get_attempt_number(row),
                 max_attempts=limits.max_attempts,
                 delays=row.delays,
                 max_delays=limits.max_delays,
-                error_line=error and mask_and_truncate(error.strip(), MAX_ERROR_LENGTH).partition("\n")[0],
+                error_line=row.error_line and _shorten_error(errors[row.pk, row.error_line]),
                 delay_reason=last_outcomes.get(row.pk, _infer_delay_reason(row)),
                 worker=workers_by_id.get(worker_ids[row.pk]) if in_flight else None,
                 worker_id=worker_ids.get(row.pk),
@@ -295,6 +286,31 @@ def get_handler(source: str, name: str) -> Handler | None:
         projection = registry.projection(name)
         return projection.handler if projection else None
     return registry.get(name) if source == Source.INBOX else None
+
+
+def _get_worker_id(row: Any) -> Any:
+    return row.stream_instance if row.stream_id else row.instance_id
+
+
+def _find_unreachable(source: str, lanes: set[Any]) -> set[str]:
+    """Return the lanes that are outbox destinations whose circuit is not closed."""
+    if source != Source.OUTBOX:
+        return set()
+    destinations = Destination.objects.filter(name__in=lanes).exclude(state=CircuitState.CLOSED)
+    return set(destinations.values_list("name", flat=True))
+
+
+def _get_attempt_number(row: Any) -> int:
+    """Return the number of the attempt that is running, or else of the next one."""
+    attempt = attempts_used(row.attempts, row.delays, row.releases + row.suspect)
+    if not (row.state == "in_flight" and row.started_at):  # Only a recorded start is already included in `attempts`.
+        attempt += 1
+    return max(attempt, 1)
+
+
+def _shorten_error(error: str) -> str:
+    """Return the masked start of an error's first line."""
+    return error and mask_and_truncate(error.strip(), MAX_ERROR_LENGTH).partition("\n")[0]
 
 
 def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
