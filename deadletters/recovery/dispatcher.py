@@ -157,13 +157,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
         return True
     if not counts.waiting:
-        if run.cleared_at and probes.return_failed_items(run, sent_before=run.cleared_at):
-            return True  # They were still in flight when the error cleared.
-        if counts.in_flight or counts.delayed:
-            return False
-        store.end_run(run.pk, RunState.FINISHED)
-        log.info("recovery_run_finished", run_id=str(run.pk))
-        return True
+        return _finish_run(run, counts)
     if ends_canary:
         # Recount afterwards, because the import that ends the observation may have just brought a canary back.
         if not _finish_observation(run, plan) or ItemCounts.load(run, plan).failed != counts.failed:
@@ -171,6 +165,17 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         end_canary(run)
         return True
     return _send(run, plan, counts)
+
+
+def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
+    """End a run that has no waiting items, unless failed items get another turn. Return False to await outcomes."""
+    if run.cleared_at and probes.return_failed_items(run, sent_before=run.cleared_at):
+        return True  # They were still in flight when the error cleared.
+    if counts.in_flight or counts.delayed:
+        return False
+    store.end_run(run.pk, RunState.FINISHED)
+    log.info("recovery_run_finished", run_id=str(run.pk))
+    return True
 
 
 def end_canary(run: RecoveryRun) -> None:

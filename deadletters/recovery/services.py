@@ -177,10 +177,7 @@ def start(
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     _check_plan(user, run, plan)
     waiting = runs.count_waiting(run_id)
-    if count is not None and count != waiting:
-        raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
-    if count is None and waiting > CONFIRM_ABOVE:
-        raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
+    _check_count(count, waiting)
     if plan.skip_warned:
         waiting -= snapshot.skip_warned_items(run_id, ItemReason.HAS_WARNINGS)
     elif run.warned_count and not acknowledge_warnings:
@@ -195,12 +192,26 @@ def start(
     details = {"plan": plan.as_json(), "letters": waiting}
     if run.warned_count:
         details["letters_with_warnings"] = run.warned_count
-    if not preview.is_truncated(run_id):
-        unsendable = preview.count_unsendable(run_id)
-        to_skip = unsendable.changed + unsendable.in_flight + (0 if plan.include_held else unsendable.held)
-        if to_skip:
-            details["to_skip"] = to_skip
+    if to_skip := _count_to_skip(run_id, plan):
+        details["to_skip"] = to_skip
     _audit_and_wake(actor, run, "run_start", details, reason)
+
+
+def _check_count(count: int | None, waiting: int) -> None:
+    """Require the user's `count` to be the number of waiting letters. Only a small run can do without it."""
+    if count is not None and count != waiting:
+        raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
+    if count is None and waiting > CONFIRM_ABOVE:
+        raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
+
+
+def _count_to_skip(run_id: UUID, plan: Plan) -> int:
+    """Count the letters that the run is expected to skip. Return 0 if its preview is truncated."""
+    if preview.is_truncated(run_id):
+        return 0
+    unsendable = preview.count_unsendable(run_id)
+    held = 0 if plan.include_held else unsendable.held
+    return unsendable.changed + unsendable.in_flight + held
 
 
 @transaction.atomic

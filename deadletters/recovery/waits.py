@@ -74,23 +74,17 @@ class Wait:
         return f"{text} ({self.error})" if self.error else text
 
 
-def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per kind of wait, in order of precedence
+def get_wait(run: RecoveryRun) -> Wait | None:
     """Return what a started run waits for, or None if it is paused, has ended or can take its next step."""
     if run.stop_reason or run.state not in (RunState.READY, RunState.RUNNING) or not (plan := runs.get_plan(run)):
         return None
     now = database_now()
     if run.state == RunState.READY:
-        if run.starts_at and run.starts_at > now:
-            return Wait(kind=WaitKind.START, since=run.confirmed_at or run.created_at, until=run.starts_at)
-        return None
+        return _get_start_wait(run, now)
 
     counts = ItemCounts.load(run, plan)
     if run.waiting_since:
-        if run.last_probe and run.last_probe.state == ItemState.SENT:
-            return _get_outcome_wait(run, plan, now)
-        return Wait(
-            kind=WaitKind.ERROR, since=run.waiting_since, until=run.wait_ends_at, next_send_at=run.next_probe_at
-        )
+        return _get_probe_wait(run, plan, now, since=run.waiting_since)
     ends_canary = counts.ends_canary(run, plan)
     if counts.get_stop_reason(run, plan):
         return None
@@ -102,6 +96,23 @@ def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per ki
     if not store.get_sendable_items(run, plan).exists():
         wait = _get_outcome_wait(run, plan, now)
         return wait or Wait(kind=WaitKind.SAME_CALL, since=run.started_at or now)
+    return _get_rate_wait(run, plan, now)
+
+
+def _get_start_wait(run: RecoveryRun, now: datetime) -> Wait | None:
+    if run.starts_at and run.starts_at > now:
+        return Wait(kind=WaitKind.START, since=run.confirmed_at or run.created_at, until=run.starts_at)
+    return None
+
+
+def _get_probe_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: datetime) -> Wait | None:
+    """Return the wait of a run whose error has yet to clear: for the outcome of its probe, or for the next probe."""
+    if run.last_probe and run.last_probe.state == ItemState.SENT:
+        return _get_outcome_wait(run, plan, now)
+    return Wait(kind=WaitKind.ERROR, since=since, until=run.wait_ends_at, next_send_at=run.next_probe_at)
+
+
+def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
     if plan.rate and run.rate_refilled_at:
         until = run.rate_refilled_at + timedelta(seconds=max(1 - run.rate_tokens, 0) / plan.rate)
         if until > now:
