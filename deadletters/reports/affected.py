@@ -12,7 +12,7 @@ from uuid import UUID
 
 from django.core.exceptions import EmptyResultSet, ValidationError
 from django.db import DatabaseError
-from django.db.models import BooleanField, Exists, ExpressionWrapper, OuterRef, Q, Value
+from django.db.models import BooleanField, Exists, Expression, ExpressionWrapper, OuterRef, Q, QuerySet, Value
 from django.utils import translation
 from django.utils.translation import gettext as _
 
@@ -135,11 +135,7 @@ def _query(
     filters: AffectedFilter, sql: str, params: Sequence[Any], *, now: datetime, seconds: float
 ) -> tuple[list[Row], list[str]]:
     """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""
-    items = RecoveryItem.objects.filter(run=UUID(filters.run)) if filters.run else RecoveryItem.objects.none()
-    in_run = Q(pk__in=items.values("dead_letter_id")) if filters.run else Q()
-    # A letter that was given up as a duplicate has had its call made by another letter.
-    is_unrecovered = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None)
-    affects_subjects = ExpressionWrapper(is_unrecovered if filters.unrecovered else Value(True), BooleanField())
+    in_run = Q(pk__in=_select_run_items(filters).values("dead_letter_id")) if filters.run else Q()
     caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
     version = load_rules().version
     if scan.list_unseen(version, 1):
@@ -147,7 +143,7 @@ def _query(
 
     def fetch(limit: int | None) -> tuple[list[Row], list[str]]:
         querysets, is_truncated = listing.select_newest(filters, in_run, limit, now=now)
-        columns = ("pk", "recovery_status", "dead_lettered_at", affects_subjects)
+        columns = ("pk", "recovery_status", "dead_lettered_at", _affects_subjects(filters))
         first, *others = (letters.order_by().values_list(*columns) for letters in querysets)
         try:
             selection, selection_params = first.union(*others, all=True).query.sql_with_params()
@@ -156,14 +152,7 @@ def _query(
         rows = fetch_all(_WITH_LETTERS.format(selection) + sql, [*selection_params, *params])
         if is_truncated:
             return rows, [_("Only the newest %(limit)s letters were checked.") % {"limit": f"{limit:,}"}, *caveats]
-        gaps = []
-        failed = LetterSearchEntry.objects.filter(subjects_version=version + scan.FAILED).values("pk")
-        if failed.exists() and any(letters.filter(affects_subjects, pk__in=failed).exists() for letters in querysets):
-            gaps.append(_("A subject rule has failed on some letters."))
-        deleted = items.filter(~Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))))
-        if (deleted.exclude(state=ItemState.RECOVERED) if filters.unrecovered else deleted).exists():
-            gaps.append(_("Some letters of this run have been deleted."))
-        return rows, [*gaps, *caveats]
+        return rows, [*_find_gaps(filters, querysets, version), *caveats]
 
     if seconds:
         try:
@@ -173,6 +162,32 @@ def _query(
             if not is_timeout(error):
                 raise
     return fetch(SAMPLE_SIZE)
+
+
+def _select_run_items(filters: AffectedFilter) -> QuerySet[RecoveryItem]:
+    return RecoveryItem.objects.filter(run=UUID(filters.run)) if filters.run else RecoveryItem.objects.none()
+
+
+def _affects_subjects(filters: AffectedFilter) -> Expression:
+    """Return the condition under which a matching letter's subjects are listed."""
+    # A letter that was given up as a duplicate has had its call made by another letter.
+    is_unrecovered = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None)
+    return ExpressionWrapper(is_unrecovered if filters.unrecovered else Value(True), BooleanField())
+
+
+def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]], rules_version: int) -> list[str]:
+    """Return why subjects may be missing although every letter in `querysets` was read."""
+    gaps = []
+    failed = LetterSearchEntry.objects.filter(subjects_version=rules_version + scan.FAILED).values("pk")
+    affects_subjects = _affects_subjects(filters)
+    if failed.exists() and any(letters.filter(affects_subjects, pk__in=failed).exists() for letters in querysets):
+        gaps.append(_("A subject rule has failed on some letters."))
+    deleted = _select_run_items(filters).filter(~Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))))
+    if filters.unrecovered:
+        deleted = deleted.exclude(state=ItemState.RECOVERED)
+    if deleted.exists():
+        gaps.append(_("Some letters of this run have been deleted."))
+    return gaps
 
 
 def _build_rows(matches: Sequence[Row]) -> list[SubjectRow]:

@@ -170,11 +170,7 @@ def compare(
         is_same_type: If False, the letters are not expected to have the same fields. A value is then compared only
             with the baseline letters that have its field.
     """
-    counts, baseline_counts = (Counter(name for letter in group for name in letter) for group in (sample, baseline))
-    if is_same_type:
-        for field in [name for name in baseline_counts if "=" not in name and name not in ("build", "subject")]:
-            counts[MISSING + field] = len(sample) - counts[field]
-            baseline_counts[MISSING + field] = len(baseline) - baseline_counts[field]
+    counts, baseline_counts = _count_attributes(sample, baseline, is_same_type=is_same_type)
 
     tested, shared = [], []
     for attribute, count in counts.items():
@@ -196,6 +192,18 @@ def compare(
     findings.sort(key=lambda row: (-row.effect, not row.value, len(row.field), row.attribute))
     shared.sort(key=lambda row: (-row.count, row.field == "build", row.attribute))
     return _prefer_arguments(findings), _prefer_arguments(shared)
+
+
+def _count_attributes(
+    sample: Sequence[Collection[str]], baseline: Sequence[Collection[str]], *, is_same_type: bool
+) -> tuple[Counter[str], Counter[str]]:
+    """Count the letters with each attribute on both sides. Within one type, a missing field is an attribute too."""
+    counts, baseline_counts = (Counter(name for letter in group for name in letter) for group in (sample, baseline))
+    if is_same_type:
+        for field in [name for name in baseline_counts if "=" not in name and name not in ("build", "subject")]:
+            counts[MISSING + field] = len(sample) - counts[field]
+            baseline_counts[MISSING + field] = len(baseline) - baseline_counts[field]
+    return counts, baseline_counts
 
 
 def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:

@@ -160,7 +160,10 @@ class Health:
                 return OverdueCause.INTERRUPTED, ""
             if row.error:
                 return OverdueCause.STALLED if state.work in progress.WORK else OverdueCause.FAILING, row.error
+        return self._explain_not_started(state)
 
+    def _explain_not_started(self, state: periodic.WorkState) -> tuple[OverdueCause, str]:
+        """Return why no worker has started the work, and the detail of that cause."""
         queue = conf().get_celery_queue(state.work.role or schedule.get_tick().role)
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:

@@ -123,21 +123,29 @@ class SourceRow:
             return "failing"
         # One host's successful import says nothing about another host's error.
         has_error = not connector.imports_exclusively and state.last_error_at and state.last_error_at >= cutoff
-        has_problem = has_error or self.warnings or (self.summary and self.summary.needs_attention)
+        has_problem = bool(has_error or self.warnings or (self.summary and self.summary.needs_attention))
         if self.summary:  # An import proves nothing here, because it also succeeds if no worker captures.
-            if not self.summary.live:
-                return "offline" if self.summary.last_seen_at else "connecting"
-            if has_problem:
-                return "warning"
-            return "behind" if self.summary.spooled or self.summary.is_behind else "ok"
+            return _get_worker_health(self.summary, has_problem=has_problem)
+        return self._get_import_health(connector, has_problem=has_problem)
+
+    def _get_import_health(self, connector: Connector, *, has_problem: bool) -> str:
+        state = self.state
         if state.last_import_at is None:
             return "waiting" if connector.polls else "listening"
-        interval = timedelta(seconds=IMPORT_INTERVAL_SECONDS)
-        if state.last_import_at < (self.now - interval - get_grace() if connector.polls else cutoff):
+        max_silence = timedelta(seconds=IMPORT_INTERVAL_SECONDS) + get_grace() if connector.polls else SILENT_AFTER
+        if state.last_import_at < self.now - max_silence:
             return "silent"
         if state.has_backlog or state.caught_up_at is None:
             return "behind"
         return "warning" if has_problem else "ok"
+
+
+def _get_worker_health(summary: WorkerSummary, *, has_problem: bool) -> str:
+    if not summary.live:
+        return "offline" if summary.last_seen_at else "connecting"
+    if has_problem:
+        return "warning"
+    return "behind" if summary.spooled or summary.is_behind else "ok"
 
 
 def get_sources(

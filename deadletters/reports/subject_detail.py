@@ -268,14 +268,12 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
     latest = {(row.letter.pk, row.letter.occurrence_count) for row in rows}
-    earlier = [each for each in occurrences if (each.dead_letter_id, each.number) not in latest]
-    errors = hide_in_letter_errors({(each.dead_letter_id, each.error_prefix or "") for each in earlier})
+    errors = _get_error_lines([each for each in occurrences if (each.dead_letter_id, each.number) not in latest])
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
         summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
-        if (letter_id, occurrence.number) not in latest:
-            error = mask_error_line(errors[letter_id, occurrence.error_prefix or ""])[:SHOWN_ERROR_LENGTH]
-            add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
+        if occurrence.pk in errors:
+            add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=errors[occurrence.pk])
         elif occurrence.number > 1:
             add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary)
         if occurrence.recovery_sent_at:
@@ -290,6 +288,13 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
 
     events.sort(key=lambda event: (event.at, event.kind), reverse=True)
     return Timeline(events=events[:MAX_EVENTS], truncated=len(events) > MAX_EVENTS)
+
+
+def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
+    """Return the masked error line by the ID of each occurrence. They are annotated with `error_prefix`."""
+    keys = {each.pk: (each.dead_letter_id, each.error_prefix or "") for each in occurrences}
+    errors = hide_in_letter_errors(set(keys.values()))
+    return {pk: mask_error_line(errors[key])[:SHOWN_ERROR_LENGTH] for pk, key in keys.items()}
 
 
 def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:

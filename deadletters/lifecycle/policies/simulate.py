@@ -146,9 +146,7 @@ def simulate(change: PolicyChange, *, seconds: float | None = None) -> Simulatio
 
     def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Decisions, ScanCursor | None]:
         batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
-        ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
-        if scope.message_type:
-            ids = exclude_masked_types(ids)
+        ids = _choose_letters(batch.ids, scope, seen)
         old = decide(ids, now=now, policies=before)
         new = decide(ids, now=now, policies=after, reschedule=True)
         return {pk: (old[pk], new[pk]) for pk in old if pk in new}, batch.cursor
@@ -170,6 +168,12 @@ def simulate(change: PolicyChange, *, seconds: float | None = None) -> Simulatio
             simulation.add(decisions, change.after)
     simulation.is_complete = True
     return simulation
+
+
+def _choose_letters(ids: Sequence[UUID], scope: PolicyScope, seen: set[UUID]) -> list[UUID]:
+    """Return the scanned letters that may be counted, and that an overlapping scope has not counted already."""
+    unseen = [letter_id for letter_id in ids if letter_id not in seen]
+    return exclude_masked_types(unseen) if scope.message_type else unseen
 
 
 def choose_policies_with(policy: RecoveryPolicy, kinds: Sequence[FailureKind]) -> list[RecoveryPolicy]:
