@@ -27,7 +27,7 @@ from django.urls import reverse
 
 from deadletters.conf import conf
 from deadletters.connectors.celery.reception import get_heard_until
-from deadletters.connectors.celery.workers import has_workers, summarize_workers
+from deadletters.connectors.celery.workers import WorkerSummary, has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.errors.fingerprints import VERSION
 from deadletters.lifecycle.rules import HOLD_REASONS
@@ -239,11 +239,8 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     silence, path = timedelta(minutes=rule.minutes), reverse("deadletters:source_list")
-    states = ConnectorState.objects.filter(name__in=list(conf().connectors))
     receptions = Reception.objects.in_bulk()
-    import_cutoff = get_heard_until(DATABASE, receptions, now) - silence
-    is_silent = Q(last_import_at__lt=import_cutoff) | Q(last_import_at=None, last_error_at__isnull=False)
-    errors = {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
+    errors = _get_import_errors(cutoff=get_heard_until(DATABASE, receptions, now) - silence)
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
     summaries = summarize_workers()
     locked_out = set(
@@ -256,21 +253,44 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         heard_until = get_heard_until(name, receptions, now)
         # Nothing records when a connector was added to the settings.
         is_overdue = added_at.get(name, rule.created_at) < heard_until - max(silence, SETUP_TIME)
+        absence = _describe_absence(rule, name, workers, cutoff=heard_until - silence, is_overdue=is_overdue)
         if name in errors and (errors[name] or not workers):  # Idle workers send heartbeats, but import nothing.
             yield Finding(key=name, summary=f"The connector {name} is not importing", detail=errors[name], path=path)
-        elif workers and not workers.live and workers.last_seen_at and workers.last_seen_at < heard_until - silence:
-            yield Finding(key=name, summary=f"No worker of {name} has reported for {rule.minutes:,} min", path=path)
-        elif workers and not workers.last_seen_at and is_overdue:
-            yield Finding(key=name, summary=f"No worker of {name} has connected", path=path)
+        elif absence:
+            yield Finding(key=name, summary=absence, path=path)
         elif name in locked_out:
             yield Finding(key=name, summary=f"A worker of {name} is using a token that has ended", path=path)
         elif workers and workers.abandoned_at and workers.abandoned_at < heard_until - silence:
             summary = f"A worker of {name} has gone with {workers.abandoned:,} records in its spool"
             yield Finding(key=f"{name}:abandoned", summary=summary, path=path)
-        if workers and workers.dropped:
-            summary = f"Workers of {name} have lost {workers.dropped:,} records"
-            yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)
+        yield from _find_lost_records(name, workers, path)
     yield from _find_unheard_sources(rule)
+
+
+def _get_import_errors(*, cutoff: datetime) -> dict[str, str]:
+    """Return the configured connectors that have not imported since `cutoff`, each with its current error, if any."""
+    states = ConnectorState.objects.filter(name__in=list(conf().connectors))
+    is_silent = Q(last_import_at__lt=cutoff) | Q(last_import_at=None, last_error_at__isnull=False)
+    return {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
+
+
+def _describe_absence(
+    rule: AlertRule, name: str, workers: WorkerSummary | None, *, cutoff: datetime, is_overdue: bool
+) -> str:
+    """Return a summary if no worker of a source has reported since `cutoff`, or its first one is overdue."""
+    if not workers:
+        return ""
+    if not workers.last_seen_at:
+        return f"No worker of {name} has connected" if is_overdue else ""
+    if not workers.live and workers.last_seen_at < cutoff:
+        return f"No worker of {name} has reported for {rule.minutes:,} min"
+    return ""
+
+
+def _find_lost_records(name: str, workers: WorkerSummary | None, path: str) -> Iterator[Finding]:
+    if workers and workers.dropped:
+        summary = f"Workers of {name} have lost {workers.dropped:,} records"
+        yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)
 
 
 def _find_unheard_sources(rule: AlertRule) -> Iterator[Finding]:

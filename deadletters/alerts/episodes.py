@@ -195,24 +195,30 @@ class GroupCheck:
         alert = self.alert
         if not episode.types:
             return
-        is_start = self.rule.kind == AlertKind.EPISODE and episode.failed_at and not alert.failed_at
+        is_start = bool(self.rule.kind == AlertKind.EPISODE and episode.failed_at and not alert.failed_at)
         waits = [] if alert.needed_person_at else self.list_person_waits(episode)
         if is_start or waits:
             started_at = alert.started_at = alert.started_at or episode.started_at
-            start = self.get_start_label()
-            count = f"at least {episode.letters:,}" if episode.is_partial else f"{episode.letters:,}"
-            lines = [*_explain(waits), f"Letters since {_format_time(started_at)}: {count}."]
             if waits:
                 alert.needed_person_at = self.now
-                left = replace(episode, types=[wait.message_type for wait in waits])
-                label = f"{start}, needs a person" if is_start else "Needs a person"
-                yield self.describe(episode if is_start else left, label, lines)
-            else:
-                yield self.describe(episode, start, lines)
+            yield self.describe_progress(episode, waits, started_at=started_at, is_start=is_start)
         if is_start:
             alert.announced_at = self.now
         if alert.started_at:
             alert.failed_at = max(filter(None, [alert.failed_at, episode.failed_at]), default=None)
+
+    def describe_progress(
+        self, episode: Episode, waits: Sequence[GroupWait], *, started_at: datetime, is_start: bool
+    ) -> Finding:
+        start = self.get_start_label()
+        count = f"at least {episode.letters:,}" if episode.is_partial else f"{episode.letters:,}"
+        lines = [*_explain(waits), f"Letters since {_format_time(started_at)}: {count}."]
+        if not waits:
+            return self.describe(episode, start, lines)
+        if is_start:
+            return self.describe(episode, f"{start}, needs a person", lines)
+        left = replace(episode, types=[wait.message_type for wait in waits])
+        return self.describe(left, "Needs a person", lines)
 
     def announce_end(self, episode: Episode) -> Iterator[Finding]:
         """Announce the end with its counts. If the start was missed, this is the episode's only notification."""
@@ -221,9 +227,7 @@ class GroupCheck:
             yield from self.announce_progress(episode)
             return
         gone = 0 if episode.is_partial else max((alert.letters or 0) - episode.letters, 0)
-        is_news = episode.unfinished or (episode.failed_at and episode.ends_at > self.now - EVENT_WINDOW)
-        is_muted = not episode.types if episode.letters else self.group.is_muted
-        if is_muted or not (episode.letters or gone) or not (alert.started_at or is_news):
+        if not self.should_announce_end(episode, gone):
             return
         counts = {
             "recovered": episode.recovered,
@@ -248,6 +252,14 @@ class GroupCheck:
             label = f"{self.get_start_label()}, now {label.lower()}"
             alert.announced_at = self.now
         yield replace(self.describe(episode, label, lines), counts=counts, is_success=is_success)
+
+    def should_announce_end(self, episode: Episode, gone: int) -> bool:
+        """Return False for an episode that is muted, empty, or old news. `gone` letters have left the episode."""
+        is_muted = not episode.types if episode.letters else self.group.is_muted
+        if is_muted or not (episode.letters or gone):
+            return False
+        is_recent = episode.failed_at and episode.ends_at > self.now - EVENT_WINDOW
+        return bool(self.alert.started_at or episode.unfinished or is_recent)
 
     def list_person_waits(self, episode: Episode) -> list[GroupWait]:
         """Return why letters need a person. Letters that are left over from earlier episodes are ignored."""
