@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection
 from datetime import timedelta
 from pathlib import Path
+from uuid import UUID
 
 from queues.conf import conf
 from queues.core.dead_letters import CONNECTOR_PREFIX
@@ -23,7 +24,7 @@ from queues.drainer.delivery import Delivery, Result
 from queues.logs import get_logger
 from queues.store import workers
 from queues.store.bodies import load_bodies
-from queues.store.claims import Lease
+from queues.store.claims import ClaimedMessage, Lease
 
 log = get_logger(__name__)
 
@@ -63,23 +64,35 @@ def recover_journal(directory: Path) -> None:
             continue
         started = [message_id for message_id, state in entry.states.items() if state is not State.IDLE]
         held = lease.get_messages(started)
-        for row in held:
-            handler = dispatch.get_handler(lease.queue, row.lane)
-            limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
-            if handler is None:
-                # The drainer belonged to another service or build. Its next claim applies the handler's own limits.
-                limits = RetryLimits(max_attempts=None, max_delays=None)
-            delivery = Delivery(lease, row, handler, limits)
-            # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
-            if row.attempts - row.was_started == entry.attempts[row.message_id]:
-                counter.add(record.save([_get_result(delivery, entry.states[row.message_id], state_counts)]))
+        _record_held(entry, held, state_counts, counter)
         if lease.queue.source == OUTBOX:
-            lost = set(started) - {row.message_id for row in held}
-            for message in entry.identities:
-                if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
-                    record.save_late_publish(message)
+            _record_late_publishes(entry, lost=set(started) - {row.message_id for row in held})
         lease.release(list(entry.states), entry.stream_ids)
     counter.save()
+
+
+def _record_held(
+    entry: JournalEntry, held: list[ClaimedMessage], state_counts: Counter[State], counter: HandlerCounter
+) -> None:
+    """Record a result for each started message that is still held under its lease, unless it has one."""
+    lease = entry.lease
+    for row in held:
+        handler = dispatch.get_handler(lease.queue, row.lane)
+        limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
+        if handler is None:
+            # The drainer belonged to another service or build. Its next claim applies the handler's own limits.
+            limits = RetryLimits(max_attempts=None, max_delays=None)
+        delivery = Delivery(lease, row, handler, limits)
+        # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
+        if row.attempts - row.was_started == entry.attempts[row.message_id]:
+            counter.add(record.save([_get_result(delivery, entry.states[row.message_id], state_counts)]))
+
+
+def _record_late_publishes(entry: JournalEntry, lost: set[UUID]) -> None:
+    """Record the outgoing messages that were published, but are no longer held under their lease."""
+    for message in entry.identities:
+        if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
+            record.save_late_publish(message)
 
 
 def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:

@@ -143,26 +143,36 @@ class Session:
 
     def clean_up(self) -> None:
         """Do what Django does at the end of a request, and reset the session before the connection is reused."""
-        connection = self.connection
-        if not self.is_nested and _in_transaction(connection):
-            # Django cannot leave an atomic block from outside, so the connection object is replaced.
-            if connection.connection is not None:
-                connection.connection.close()
-            connection.close()
-            self.connection = create_pooled_connection() if self.pooled else use_unpooled_connection()
-            connections[DEFAULT_DB_ALIAS] = self.connection
-        elif connection.connection is not None:
-            discard = "; CLOSE ALL; DISCARD TEMP; SELECT pg_advisory_unlock_all()" if self.pooled else ""
-            try:
-                connection.connection.execute(self.reset_sql + discard)
-            except psycopg.Error:
-                connection.connection.close()
-            if (self.pooled and not self.keep_open) or connection.connection.closed:
-                connection.close()
+        if not self.is_nested and _in_transaction(self.connection):
+            self.replace_connection()
+        else:
+            self.reset_connection()
         if self.pooled:
             if settings.DEBUG:
                 reset_queries()
             self.close_old_connections()
+
+    def replace_connection(self) -> None:
+        """Abandon an open transaction with its connection. Django cannot leave an atomic block from outside."""
+        connection = self.connection
+        if connection.connection is not None:
+            connection.connection.close()
+        connection.close()
+        self.connection = create_pooled_connection() if self.pooled else use_unpooled_connection()
+        connections[DEFAULT_DB_ALIAS] = self.connection
+
+    def reset_connection(self) -> None:
+        """Undo a handler's changes to the session. Close the connection if that fails, or if it is not kept open."""
+        connection = self.connection
+        if connection.connection is None:
+            return
+        discard = "; CLOSE ALL; DISCARD TEMP; SELECT pg_advisory_unlock_all()" if self.pooled else ""
+        try:
+            connection.connection.execute(self.reset_sql + discard)
+        except psycopg.Error:
+            connection.connection.close()
+        if (self.pooled and not self.keep_open) or connection.connection.closed:
+            connection.close()
 
     def close_old_connections(self) -> None:
         """Apply CONN_MAX_AGE and CONN_HEALTH_CHECKS to the project's other databases."""

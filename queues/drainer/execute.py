@@ -57,16 +57,18 @@ class JobRunner:
                 self.journal.set_state(delivery.index, State.IDLE)
                 return
             except BaseException:
-                known = {result.delivery for result in self.job.recorded + self.job.unsaved}
-                started = [each for each in self.job.deliveries if self.journal.get_state(each.index) is not State.IDLE]
-                self.job.unsaved += [
-                    each.interrupted() if each.started_at else each.not_called()
-                    for each in started
-                    if each not in known
-                ]
+                self.add_interrupted_results()
                 raise
             finally:
                 self.session.clean_up()
+
+    def add_interrupted_results(self) -> None:
+        """Give each started message that has no result an unsaved one, which the drain loop saves."""
+        known = {result.delivery for result in self.job.recorded + self.job.unsaved}
+        started = [each for each in self.job.deliveries if self.journal.get_state(each.index) is not State.IDLE]
+        self.job.unsaved += [
+            each.interrupted() if each.started_at else each.not_called() for each in started if each not in known
+        ]
 
     def next_delivery(self, *, first_attempt_only: bool = False) -> Delivery | None:
         """Take the next message that may start, or return None."""
@@ -129,8 +131,7 @@ class JobRunner:
                     if not is_shared:
                         break
                     self.journal.set_state(delivery.index, State.UNCOMMITTED)
-                    has_room = len(successes) < conf().commit_batch_size and time.monotonic() < commit_by
-                    delivery = self.next_delivery(first_attempt_only=True) if has_room else None
+                    delivery = self.next_in_batch(len(successes), commit_by)
                 if successes:
                     record.write(successes)
                 else:
@@ -147,6 +148,11 @@ class JobRunner:
         finally:
             first.deadline = None
         self.finish_atomic(successes, failures)
+
+    def next_in_batch(self, size: int, commit_by: float) -> Delivery | None:
+        """Take the next message that may join a transaction of `size` messages, or return None."""
+        has_room = size < conf().commit_batch_size and time.monotonic() < commit_by
+        return self.next_delivery(first_attempt_only=True) if has_room else None
 
     def get_results_after_rollback(
         self, first: Delivery, successes: list[Result], failures: list[Result], error: BaseException

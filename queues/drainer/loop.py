@@ -327,22 +327,8 @@ class ThreadedDrain(Drain):
         while True:
             self.worker_exited.clear()
             try:
-                self.reap_workers()
-                self.enforce_time_limits()
-                self.renew_leases()
-                self.release_waiting_jobs()
-                self.collect()
-
-                is_idle = not self.claims and not self.worker_count
-                if is_idle and (self.is_stopping() or time.monotonic() >= self.ends_at):
-                    self.report.more = True
+                if not self.step():
                     break
-                self.poll_queues(is_idle=is_idle)
-                self.resume()
-                self.schedule()
-                if is_idle and self.is_full_poll and not self.queues_to_poll and not self.claims:
-                    break
-                self.run_periodic_work()
             except Exception as error:
                 self.fail(error)
             if self.worker_count:
@@ -358,6 +344,26 @@ class ThreadedDrain(Drain):
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             log.info("drained", **{str(kind): count for kind, count in self.report.counts.items()})
         return self.report
+
+    def step(self) -> bool:
+        """Collect finished jobs and start new ones. Return False if the drain has ended."""
+        self.reap_workers()
+        self.enforce_time_limits()
+        self.renew_leases()
+        self.release_waiting_jobs()
+        self.collect()
+
+        is_idle = not self.claims and not self.worker_count
+        if is_idle and (self.is_stopping() or time.monotonic() >= self.ends_at):
+            self.report.more = True
+            return False
+        self.poll_queues(is_idle=is_idle)
+        self.resume()
+        self.schedule()
+        if is_idle and self.is_full_poll and not self.queues_to_poll and not self.claims:
+            return False
+        self.run_periodic_work()
+        return True
 
     def poll_queues(self, *, is_idle: bool) -> None:
         """Poll the queues that need another poll, or all of them if that is due."""
@@ -401,19 +407,22 @@ class ThreadedDrain(Drain):
         for key, lane in list(self.lanes.items()):
             if self.is_stopping():
                 break
-            if not lane.due and not lane.ready:
-                continue
-            idle_workers = self.count_idle_workers(lane)
-            if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
-                self.fill_lane(lane, limit)
-                self.lanes[key] = self.lanes.pop(key)  # The other lanes go first next time.
-            for _ in range(min(idle_workers, len(lane.ready))):
-                self.start_worker(lane, partial(self.work, lane, lane.ready))
+            if lane.due or lane.ready:
+                self.schedule_lane(key, lane)
 
         if self.isolated_jobs and not self.worker_count and not self.error:
             lane, jobs = self.isolated_jobs[0].claim.lane, deque(self.isolated_jobs)
             self.isolated_jobs = []
             self.isolated_worker = self.start_worker(lane, partial(self.work_alone, lane, jobs))
+
+    def schedule_lane(self, key: tuple[Queue, str], lane: Lane) -> None:
+        """Claim messages for a lane if it may, and start workers for its ready jobs."""
+        idle_workers = self.count_idle_workers(lane)
+        if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
+            self.fill_lane(lane, limit)
+            self.lanes[key] = self.lanes.pop(key)  # The other lanes go first next time.
+        for _ in range(min(idle_workers, len(lane.ready))):
+            self.start_worker(lane, partial(self.work, lane, lane.ready))
 
     def fill_lane(self, lane: Lane, limit: int) -> None:
         """Claim up to `limit` messages for a lane, and set aside the jobs that must run alone."""

@@ -94,27 +94,38 @@ def save(results: list[Result]) -> list[Result]:
         if len(results) > 1:
             return [saved for result in results for saved in save([result])]
         (result,) = results
-        message_id = str(result.delivery.row.message_id)
         if isinstance(error, LeaseLost):
-            log.warning("lease_lost", message_id=message_id, outcome=str(result.kind))
-            delivery, row = result.delivery, result.delivery.row
-            is_published = result.kind is OutcomeKind.SUCCESS and delivery.lease.queue.source == OUTBOX
-            if is_published and not (delivery.handler and delivery.handler.atomic):
-                save_late_publish(MessageIdentity(row.message_id, row.position, row.cycle, row.dead_letter_id))
-                error = LeaseLost("The destination accepted the message.")
-            failure = result.failure or Failure(message=str(error))
-            late = replace(result, kind=OutcomeKind.LATE, cause=None, failure=failure)
-            write_log([late])
-            return [late]
+            return [_save_late(result, error)]
+        message_id = str(result.delivery.row.message_id)
         if result.kind is OutcomeKind.SUCCESS:
             log.exception("acknowledgement_failed", message_id=message_id)
-            failed = replace(result.delivery.failed(error), kind=OutcomeKind.UNCONFIRMED)
-            return save([failed if result.delivery.may_repeat else result.delivery.unconfirmed(failed)])
+            return save([_get_unacknowledged_result(result, error)])
         if result.cause:
             log.exception("dead_letter_move_failed", message_id=message_id)
             return save([replace(result, cause=None)])
         raise
     return results
+
+
+def _save_late(result: Result, error: LeaseLost) -> Result:
+    """Log a result whose lease was lost, and return it as LATE."""
+    delivery, row = result.delivery, result.delivery.row
+    log.warning("lease_lost", message_id=str(row.message_id), outcome=str(result.kind))
+    is_published = result.kind is OutcomeKind.SUCCESS and delivery.lease.queue.source == OUTBOX
+    if is_published and not (delivery.handler and delivery.handler.atomic):
+        save_late_publish(MessageIdentity(row.message_id, row.position, row.cycle, row.dead_letter_id))
+        error = LeaseLost("The destination accepted the message.")
+    failure = result.failure or Failure(message=str(error))
+    late = replace(result, kind=OutcomeKind.LATE, cause=None, failure=failure)
+    write_log([late])
+    return late
+
+
+def _get_unacknowledged_result(success: Result, error: Exception) -> Result:
+    """Return the result to save instead of a success whose message could not be deleted."""
+    delivery = success.delivery
+    failed = replace(delivery.failed(error), kind=OutcomeKind.UNCONFIRMED)
+    return failed if delivery.may_repeat else delivery.unconfirmed(failed)
 
 
 @transaction.atomic
@@ -226,31 +237,34 @@ def write_log(results: Sequence[Result]) -> None:
         return
     source = results[0].delivery.lease.queue.source
     mode = conf().log_mode(source)
-    entries = []
-    for result in results:
-        row, started_at, failure = result.delivery.row, result.delivery.started_at, result.failure
-        is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
-        if not is_selected and row.dead_letter_id is None:
-            continue
-        if result.attempts == row.attempts and result.kind not in (OutcomeKind.TERMINAL, OutcomeKind.WORKER_LOST):
-            continue  # No attempt was made.
-        if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
-            # The log outlives the message, without which its secrets cannot be recognised.
-            failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])
-        entries.append(
-            {
-                "source": source,
-                "message_id": str(row.message_id),
-                "cycle": row.cycle,
-                "attempt": result.attempts,
-                "outcome": str(result.kind),
-                "failure_message": failure.message if failure else None,
-                "failure_detail": failure.structure() if failure else None,
-                "started_at": datetime.fromtimestamp(started_at, UTC).isoformat() if started_at else None,
-                "duration_ms": result.duration_ms,
-                "worker": str(heartbeat.get_instance_id()),
-                "generation": conf().generation,
-            }
-        )
+    entries = [_build_log_entry(source, result) for result in results if _should_log(result, mode)]
     if entries and fetch_value("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)]) < 0:
         log.error("delivery_log_not_written", source=source, entries=len(entries))
+
+
+def _should_log(result: Result, mode: str) -> bool:
+    """Return True for an attempt that `mode` selects, or that recovers a dead letter."""
+    row = result.delivery.row
+    is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
+    was_attempted = result.attempts != row.attempts or result.kind in (OutcomeKind.TERMINAL, OutcomeKind.WORKER_LOST)
+    return was_attempted and (is_selected or row.dead_letter_id is not None)
+
+
+def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
+    row, started_at, failure = result.delivery.row, result.delivery.started_at, result.failure
+    if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
+        # The log outlives the message, without which its secrets cannot be recognised.
+        failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])
+    return {
+        "source": source,
+        "message_id": str(row.message_id),
+        "cycle": row.cycle,
+        "attempt": result.attempts,
+        "outcome": str(result.kind),
+        "failure_message": failure.message if failure else None,
+        "failure_detail": failure.structure() if failure else None,
+        "started_at": datetime.fromtimestamp(started_at, UTC).isoformat() if started_at else None,
+        "duration_ms": result.duration_ms,
+        "worker": str(heartbeat.get_instance_id()),
+        "generation": conf().generation,
+    }
