@@ -175,7 +175,12 @@ class QueueSettings:
         _check_masking(self.mask_keys, self.mask_exempt_keys, self.mask_patterns)
         _check_routes(self.routes)
         _check_celery_queues(self.celery_queues)
+        self._check_numbers()
+        for source in SHORT_NAMES:
+            self._check_source_settings(source)
 
+    def _check_numbers(self) -> None:
+        """Validate the numeric settings that are the same for all sources."""
         for name in (setting.name for setting in fields(self) if setting.type in (int, float)):
             value = getattr(self, name)
             allows_zero = name in ("unhandled_grace_seconds", "delivery_log_months_ahead")
@@ -189,9 +194,6 @@ class QueueSettings:
         for name in ("delivery_log_retention_days", "deduplication_days"):
             if getattr(self, name) is not None:
                 _check_integer(name.upper(), getattr(self, name), 1, 36_525)
-
-        for source in SHORT_NAMES:
-            self._check_source_settings(source)
 
     def _check_source_settings(self, source: str) -> None:
         """Validate the settings that can differ by source."""
@@ -273,16 +275,20 @@ def _check_routes(routes: object) -> None:
         if not isinstance(destination, str) or not destination or transport not in list(TRANSPORTS):
             expected = f"destinations with a known transport: {choices}"
             raise InvalidSetting("ROUTES", mask({destination: route}), expected)
-        allowed = TRANSPORT_OPTIONS[str(transport)]
-        for name, value in options.items():
-            if name not in allowed or not isinstance(value, allowed[name]) or value == "":
-                expected = f"a valid option of the {transport} transport ({', '.join(allowed) or 'it has none'})"
-                raise InvalidSetting(f"ROUTES[{destination!r}]", mask({name: value}), expected)
-        if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:
-            expected = f"a URL that starts with {', '.join(f'{scheme}://' for scheme in BROKER_SCHEMES)}"
-            raise InvalidSetting(f"ROUTES[{destination!r}]", mask({"url": url}), expected)
+        _check_route_options(destination, str(transport), options)
         if transport == "kafka":
             _check_kafka_route(destination, options)
+
+
+def _check_route_options(destination: str, transport: str, options: Mapping[str, Any]) -> None:
+    allowed = TRANSPORT_OPTIONS[transport]
+    for name, value in options.items():
+        if name not in allowed or not isinstance(value, allowed[name]) or value == "":
+            expected = f"a valid option of the {transport} transport ({', '.join(allowed) or 'it has none'})"
+            raise InvalidSetting(f"ROUTES[{destination!r}]", mask({name: value}), expected)
+    if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:
+        expected = f"a URL that starts with {', '.join(f'{scheme}://' for scheme in BROKER_SCHEMES)}"
+        raise InvalidSetting(f"ROUTES[{destination!r}]", mask({"url": url}), expected)
 
 
 def _check_kafka_route(destination: str, options: Mapping[str, Any]) -> None:

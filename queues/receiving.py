@@ -62,13 +62,14 @@ def receive(
         DestinationMissing: The queue does not exist.
         ConsumerRejected: The broker denied access to the queue.
     """
+    fetch_seconds = BATCH_GAP_SECONDS if until_empty else POLL_SECONDS
     totals: Counter[str] = Counter()
     failures = 0
     while not stop.is_set():
         try:
             with closing(open_consumer(url or default_url(), queue, declare=declare)) as consumer:
                 while not stop.is_set():
-                    if batch := consumer.fetch(wait=BATCH_GAP_SECONDS if until_empty else POLL_SECONDS):
+                    if batch := consumer.fetch(wait=fetch_seconds):
                         counts = store_batch(batch, queue)
                         totals.update(counts)
                         consumer.acknowledge(batch)
@@ -81,13 +82,7 @@ def receive(
                 raise
             connection.close()
             failures += 1
-            wait_seconds = backoff(
-                failures,
-                base=timedelta(seconds=1),
-                factor=conf().backoff_factor,
-                cap=timedelta(seconds=conf().backoff_max_seconds / 10),
-                spread=random(),  # noqa: S311 - jitter, not cryptography
-            ).total_seconds()
+            wait_seconds = _get_backoff_seconds(failures)
             log.warning("receive_interrupted", queue=queue, error=str(exc), wait_seconds=round(wait_seconds, 1))
             stop.wait(wait_seconds)
     return totals
@@ -99,6 +94,16 @@ def _is_outage(exc: Exception) -> bool:
         or isinstance(exc.__cause__, ReadOnlySqlTransaction)
         or is_unavailable(exc)
     )
+
+
+def _get_backoff_seconds(failures: int) -> float:
+    return backoff(
+        failures,
+        base=timedelta(seconds=1),
+        factor=conf().backoff_factor,
+        cap=timedelta(seconds=conf().backoff_max_seconds / 10),
+        spread=random(),  # noqa: S311 - jitter, not cryptography
+    ).total_seconds()
 
 
 def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:

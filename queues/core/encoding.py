@@ -62,39 +62,47 @@ def serialize(payload: Any, encoder: json.JSONEncoder, *, max_depth: int, max_by
         InvalidMessage: A value has no exact JSON form, or the payload exceeds a limit. The error gives the path of the
             value, such as `payload["lines"][0]["price"]`.
     """
-    path: list[str | int] = []
-    min_size = 0  # Stops early on a small structure whose shared references expand to a huge document.
+    converter = _Converter(encoder, max_depth=max_depth, max_bytes=max_bytes)
+    try:
+        text = json.dumps(converter.convert(payload), ensure_ascii=False, separators=(",", ":"))
+    except (TypeError, ValueError, RecursionError) as exc:
+        field = "payload" + "".join(f"[{json.dumps(key, ensure_ascii=False)}]" for key in converter.path)
+        raise InvalidMessage(f"{excerpt(field, 300)} is not JSON: {excerpt(str(exc), 300)}") from exc
+    # UTF-8 cannot encode a lone surrogate, but its backslash escape is valid JSON.
+    return text.encode("utf-8", "backslashreplace")
 
-    def convert(value: Any) -> Any:
-        nonlocal min_size
-        min_size += len(value) + 1 if isinstance(value, str) else 1
-        if min_size > max_bytes:
-            raise InvalidMessage(f"the payload has more than {max_bytes:,} bytes")
+
+class _Converter:
+    """Converts one payload to the types of JSON, within the limits. `path` leads to the current value."""
+
+    def __init__(self, encoder: json.JSONEncoder, *, max_depth: int, max_bytes: int) -> None:
+        self.encoder = encoder
+        self.max_depth = max_depth
+        self.max_bytes = max_bytes
+        self.path: list[str | int] = []
+        self.min_size = 0  # Stops early on a small structure whose shared references expand to a huge document.
+
+    def convert(self, value: Any) -> Any:
+        self.min_size += len(value) + 1 if isinstance(value, str) else 1
+        if self.min_size > self.max_bytes:
+            raise InvalidMessage(f"the payload has more than {self.max_bytes:,} bytes")
         if value is None or isinstance(value, str | int | float):
             _check_scalar(value)
             return value
         if not isinstance(value, dict | list | tuple):
-            return convert(encoder.default(value))
-        if len(path) >= max_depth:
-            raise ValueError(f"the value nests deeper than {max_depth} levels")
+            return self.convert(self.encoder.default(value))
+        if len(self.path) >= self.max_depth:
+            raise ValueError(f"the value nests deeper than {self.max_depth} levels")
         if not isinstance(value, dict):
-            return [convert_item(index, item) for index, item in enumerate(value)]
+            return [self.convert_item(index, item) for index, item in enumerate(value)]
         _check_keys(value)
-        return {convert(key): convert_item(key, item) for key, item in value.items()}
+        return {self.convert(key): self.convert_item(key, item) for key, item in value.items()}
 
-    def convert_item(key: str | int, value: Any) -> Any:
-        path.append(key)
-        converted = convert(value)
-        path.pop()  # Skipped on an error, so that `path` leads to the offending value.
+    def convert_item(self, key: str | int, value: Any) -> Any:
+        self.path.append(key)
+        converted = self.convert(value)
+        self.path.pop()  # Skipped on an error, so that `path` leads to the offending value.
         return converted
-
-    try:
-        text = json.dumps(convert(payload), ensure_ascii=False, separators=(",", ":"))
-    except (TypeError, ValueError, RecursionError) as exc:
-        field = "payload" + "".join(f"[{json.dumps(key, ensure_ascii=False)}]" for key in path)
-        raise InvalidMessage(f"{excerpt(field, 300)} is not JSON: {excerpt(str(exc), 300)}") from exc
-    # UTF-8 cannot encode a lone surrogate, but its backslash escape is valid JSON.
-    return text.encode("utf-8", "backslashreplace")
 
 
 def _check_keys(value: dict[Any, Any]) -> None:

@@ -117,6 +117,22 @@ class Status:
         return self.states[0]
 
 
+@dataclass(frozen=True, kw_only=True)
+class _SharedFacts:
+    """The facts that are read once for all perspectives.
+
+    Attributes:
+        with_letters: The keys of the perspectives that have dead letters.
+        paused: The keys of the paused perspectives. "" pauses all of them.
+    """
+
+    now: datetime
+    missing: Sequence[MissingSubscription]
+    with_letters: set[str]
+    workers: KnownHandlers
+    paused: set[str]
+
+
 def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> list[Status]:
     """Return the status of every stored perspective, ordered by name.
 
@@ -134,34 +150,16 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
     pauses = SourcePause.objects.filter(Q(until=None) | Q(until__gt=now), source=PERSPECTIVES)
     paused = set(pauses.values_list("value", flat=True))
+    shared = _SharedFacts(now=now, missing=missing, with_letters=with_letters, workers=workers, paused=paused)
 
     statuses = []
     for perspective in perspectives:
-        key, stage, row = perspective.key, perspective.stage, counts[perspective.key]
-        missing_types = [each.type for each in missing if each.key == key and each.type]
-        is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and row.catch_up_events)
-        is_rewinding = row.pending_streams and perspective.rewind_expiry and perspective.rewind_expiry > now
-        conditions = {
-            State.MISSING: any(each.key == key and not each.type for each in missing),
-            State.POSSIBLE_RENAME: stage == Stage.POSSIBLE_RENAME,
-            State.MISSING_TYPE: missing_types,
-            State.NEEDS_REBUILD: perspective.rebuild_reason,
-            State.REBUILD_STOPPED: row.pending_streams and not is_rewinding,
-            State.EVENT_STOPPED: row.has_stopped,
-            State.BLOCKED: row.blocked_streams,
-            State.PAUSED: paused & {key, ""},
-            State.NO_WORKER: (row.lag or is_catching_up) and not workers.get_event_types(perspective.names),
-            State.RETRYING: row.has_retries,
-            State.AWAITING_TRANSACTIONS: perspective.awaited_transactions,
-            State.REBUILDING: is_rewinding or (is_catching_up and perspective.reset_build),
-            State.CATCHING_UP: is_catching_up and not perspective.reset_build,
-            State.DEAD_LETTERS: key in with_letters and not row.blocked_streams,
-        }
-        states = [State.RETIRED] if stage == Stage.RETIRED else [state for state in State if conditions.get(state)]
+        row = counts[perspective.key]
+        missing_types = [each.type for each in missing if each.key == perspective.key and each.type]
         statuses.append(
             Status(
                 perspective=perspective,
-                states=states or [State.APPLYING if row.lag else State.UP_TO_DATE],
+                states=_get_states(perspective, row, missing_types, shared),
                 lag=row.lag,
                 oldest_queued_at=row.oldest_queued_at,
                 blocked_streams=row.blocked_streams,
@@ -170,6 +168,34 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
             )
         )
     return statuses
+
+
+def _get_states(perspective: Perspective, counts: Row, missing_types: list[str], shared: _SharedFacts) -> list[State]:
+    """Return every state that applies to a perspective, most important first."""
+    key, stage = perspective.key, perspective.stage
+    if stage == Stage.RETIRED:
+        return [State.RETIRED]
+    is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and counts.catch_up_events)
+    is_rewinding = counts.pending_streams and perspective.rewind_expiry and perspective.rewind_expiry > shared.now
+    conditions = {
+        State.MISSING: any(each.key == key and not each.type for each in shared.missing),
+        State.POSSIBLE_RENAME: stage == Stage.POSSIBLE_RENAME,
+        State.MISSING_TYPE: missing_types,
+        State.NEEDS_REBUILD: perspective.rebuild_reason,
+        State.REBUILD_STOPPED: counts.pending_streams and not is_rewinding,
+        State.EVENT_STOPPED: counts.has_stopped,
+        State.BLOCKED: counts.blocked_streams,
+        State.PAUSED: shared.paused & {key, ""},
+        State.NO_WORKER: (counts.lag or is_catching_up) and not shared.workers.get_event_types(perspective.names),
+        State.RETRYING: counts.has_retries,
+        State.AWAITING_TRANSACTIONS: perspective.awaited_transactions,
+        State.REBUILDING: is_rewinding or (is_catching_up and perspective.reset_build),
+        State.CATCHING_UP: is_catching_up and not perspective.reset_build,
+        State.DEAD_LETTERS: key in shared.with_letters and not counts.blocked_streams,
+    }
+    if states := [state for state in State if conditions.get(state)]:
+        return states
+    return [State.APPLYING if counts.lag else State.UP_TO_DATE]
 
 
 def _get_progress(perspective: Perspective, counts: Row) -> Progress | None:

@@ -12,7 +12,7 @@ from queues.core import calling
 from queues.core.exceptions import CannotReplay, NoHandler, PayloadUnreadable, TimeLimitExceeded
 from queues.core.messages import Message, MessageMeta, as_uuid
 from queues.core.payloads import PayloadLimits, decode_payload, parse_members
-from queues.core.registry import registry
+from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer.dispatch import get_time_limit
 
@@ -28,18 +28,9 @@ def prepare_replay(export: Export, **task_options: bool) -> Replay:
 def _prepare_handler(export: Export) -> Replay:
     """Return the call of an inbox handler, a hook or a projection, whose cursor is left alone."""
     letter, body = export.letter, export.body
-    name, perspective = letter["type"], letter.get("perspective")
+    perspective = letter.get("perspective")
     source = PERSPECTIVES if perspective else INBOX
-    if perspective:
-        projection = registry.projection(perspective)
-        applied_types = registry.with_other_names(projection.event_types) if projection else {}
-        if projection is None or name not in applied_types:
-            raise NoHandler(f"No projection applies {name} to {perspective}.")
-        handler, name = projection.handler, applied_types[name]
-    elif (registered := registry.get(name)) is None:
-        raise NoHandler(f"No handler is registered for {name}.")
-    else:
-        handler, name = registered, registered.type
+    handler, name = _find_handler(letter["type"], perspective)
     try:
         if body is None:
             _, body = parse_members(export.text, limits=PayloadLimits(max_depth=MAX_DEPTH))["payload"]
@@ -76,3 +67,17 @@ def _prepare_handler(export: Export) -> Replay:
         time_limit=get_time_limit(handler),
         timeout_error=TimeLimitExceeded,
     )
+
+
+def _find_handler(name: str, perspective: str | None) -> tuple[Handler, str]:
+    """Return the handler of a message type, and the name under which it knows that type. Raises NoHandler."""
+    if perspective:
+        projection = registry.projection(perspective)
+        applied_types = registry.with_other_names(projection.event_types) if projection else {}
+        if projection is None or name not in applied_types:
+            raise NoHandler(f"No projection applies {name} to {perspective}.")
+        return projection.handler, applied_types[name]
+    handler = registry.get(name)
+    if handler is None:
+        raise NoHandler(f"No handler is registered for {name}.")
+    return handler, handler.type

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from django.db import Error, connection, connections
-from django.db.models import Case, F, Q, Value, When
+from django.db.models import Case, F, Q, QuerySet, Value, When
 from django.db.models.functions import Now
 
 from queues.conf import conf
@@ -282,16 +282,7 @@ def _run(state: WorkState) -> str | None:
         return None
     leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
     has_ended = threading.Event()
-
-    def renew() -> None:
-        deadline = time.monotonic() + MAX_RUN_SECONDS
-        while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
-            try:
-                leased.update(lease_expiry=Now() + LEASE)
-            except Error:
-                connection.close()
-
-    start_thread(renew)
+    start_thread(partial(_renew_lease, leased, has_ended))
     error, has_more = "", False
     try:
         has_more = work.function() is True
@@ -309,6 +300,16 @@ def _run(state: WorkState) -> str | None:
     if has_more:
         wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=work.role or schedule.get_tick().role))
     return error
+
+
+def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
+    """Keep renewing the lease of a run until it ends or counts as hanging."""
+    deadline = time.monotonic() + MAX_RUN_SECONDS
+    while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
+        try:
+            leased.update(lease_expiry=Now() + LEASE)
+        except Error:
+            connection.close()
 
 
 def _report(name: str, error: BaseException) -> str:

@@ -60,15 +60,9 @@ class Command(BaseCommand):
         rebuild.check_build(projection, perspective)
         can_backfill = perspective.pending_rebuilds.exists() or not perspective.cursors.exists()
         if self.options["stream"]:
-            if perspective.is_sequential or projection.reset:
-                raise CommandError(f"{projection.perspective} can only be rebuilt as a whole. Remove --stream.")
-            stream_ids = {_resolve_stream(stream) for stream in self.options["stream"]}
-            self._rebuild_streams(sorted(stream_ids), total=len(stream_ids))
+            self._rebuild_named_streams(perspective)
         elif projection.reset:
-            is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
-            if not self._should_resume(perspective, perspective.reset_build, is_unfinished=is_unfinished):
-                rebuild.reset(projection, self.key)
-            self._catch_up()
+            self._reset_and_catch_up(perspective)
         elif perspective.catch_up_events.exists() and not projection.rewind and not perspective.rebuild_reason:
             self.stdout.write("The perspective is catching up. Nothing is reset.")
             self._catch_up()
@@ -77,6 +71,18 @@ class Command(BaseCommand):
             raise CommandError(f"Pass {option}= to @projects, so that a rebuild can delete the existing data first.")
         else:
             self._rebuild_each_stream(perspective)
+
+    def _rebuild_named_streams(self, perspective: Perspective) -> None:
+        if perspective.is_sequential or self.projection.reset:
+            raise CommandError(f"{self.projection.perspective} can only be rebuilt as a whole. Remove --stream.")
+        stream_ids = {_resolve_stream(stream) for stream in self.options["stream"]}
+        self._rebuild_streams(sorted(stream_ids), total=len(stream_ids))
+
+    def _reset_and_catch_up(self, perspective: Perspective) -> None:
+        is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
+        if not self._should_resume(perspective, perspective.reset_build, is_unfinished=is_unfinished):
+            rebuild.reset(self.projection, self.key)
+        self._catch_up()
 
     def _should_resume(self, perspective: Perspective, started_by: str, *, is_unfinished: bool) -> bool:
         if self.options["resume"] and not is_unfinished:
