@@ -87,23 +87,30 @@ class ReplayHint(NamedTuple):
 
 def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
     """Return the command that replays a letter's downloads, or None if there is no call that is safe to suggest."""
-    is_own, is_pickle, needs_payload = True, False, contents.payload.is_hidden
-    if letter.source_table not in (INBOX, PERSPECTIVES):
-        if letter.origin is None or not is_task(contents.headers, contents.payload.value):
-            return None
-        is_own = _is_own_task(letter)
-        properties = contents.metadata.get("properties")
-        content_type = properties and properties.get("content_type")
-        if is_pickle := may_be_pickle(content_type and content_type.value):
-            # A reported pickle could hide any code, so its decoded view is replayed. Its source may have been remote.
-            is_reported = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
-            needs_payload = is_own and not is_reported
-        if not needs_payload and read_arguments(contents.payload.value, "") is None:
-            return None
+    needs_payload = contents.payload.is_hidden
+    if letter.source_table in (INBOX, PERSPECTIVES):
+        return _build_replay_hint(letter, is_own=True, needs_payload=needs_payload, is_pickle=False)
+    if letter.origin is None or not is_task(contents.headers, contents.payload.value):
+        return None
 
+    is_own = _is_own_task(letter)
+    properties = contents.metadata.get("properties")
+    content_type = properties and properties.get("content_type")
+    if is_pickle := may_be_pickle(content_type and content_type.value):
+        # A reported pickle could hide any code, so its decoded view is replayed. Its source may have been remote.
+        is_reported = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
+        needs_payload = is_own and not is_reported
+    if not needs_payload and read_arguments(contents.payload.value, "") is None:
+        return None
+    return _build_replay_hint(letter, is_own=is_own, needs_payload=needs_payload, is_pickle=is_pickle)
+
+
+def _build_replay_hint(letter: DeadLetter, *, is_own: bool, needs_payload: bool, is_pickle: bool) -> ReplayHint:
     arguments = ["replay", f"dead-letter-{letter.pk}.json"]
     if needs_payload:
-        arguments += [f"--payload=payload-{letter.pk}.bin", *(["--allow-pickle"] if is_pickle else [])]
+        arguments.append(f"--payload=payload-{letter.pk}.bin")
+        if is_pickle:
+            arguments.append("--allow-pickle")
     parts = [*PROGRAM, *arguments, "--pdb"] if is_own else [*CLIENT_PROGRAM, *arguments, "--app=YOUR_APP", "--pdb"]
     return ReplayHint(shlex.join(parts), has_rollback=is_own, needs_payload=needs_payload)
 

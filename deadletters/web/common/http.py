@@ -108,17 +108,23 @@ def get_list_url(filters: LetterFilter, **changes: str) -> str:
 
 def get_parent_page(request: HttpRequest) -> str:
     """Return the nearest page above the request's path, such as /letters/<id>/ for /letters/<id>/notes."""
-    parent = request.path.rstrip("/")
+    for path in _iter_parent_paths(request.path):
+        match = _resolve_dashboard_url(path)
+        if match and match.url_name in PAGE_URL_NAMES:
+            # A detail page takes the same parameters as its actions. A list would read them as filters.
+            is_detail = match.kwargs or match.url_name == "subject_detail"
+            query = request.GET.urlencode() if is_detail else ""
+            return f"{path}?{query}" if query else path
+    return resolve_url("deadletters:overview")
+
+
+def _iter_parent_paths(path: str) -> Iterator[str]:
+    """Yield each path above `path`, nearest first, with and then without a trailing slash."""
+    parent = path.rstrip("/")
     while "/" in parent:
         parent = parent.rpartition("/")[0]
-        for path in (f"{parent}/", parent):
-            match = _resolve_dashboard_url(path)
-            if match and match.url_name in PAGE_URL_NAMES:
-                # A detail page takes the same parameters as its actions. A list would read them as filters.
-                is_detail = match.kwargs or match.url_name == "subject_detail"
-                query = request.GET.urlencode() if is_detail else ""
-                return f"{path}?{query}" if query else path
-    return resolve_url("deadletters:overview")
+        yield f"{parent}/"
+        yield parent
 
 
 def stream_with_timeout(chunks: Iterable[T]) -> Iterator[T]:

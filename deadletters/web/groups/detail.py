@@ -92,15 +92,19 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
         except ValidationError as error:
             form.add_service_error(error)
         else:
-            if is_changed:
-                messages.success(request, form.success_message)
-                report_cancellation(request, form.cancellation)
-                if warning := get_owner_warning(form.cleaned_data.get("owner")):
-                    messages.warning(request, warning)
-            else:
-                messages.info(request, _("Nothing was changed."))
+            _report_result(request, form, is_changed=is_changed)
             return _redirect(request, group)
     return _render_page(request, group, form, status=form.status_code)
+
+
+def _report_result(request: HttpRequest, form: GroupActionForm, *, is_changed: bool) -> None:
+    if is_changed:
+        messages.success(request, form.success_message)
+        report_cancellation(request, form.cancellation)
+        if warning := get_owner_warning(form.cleaned_data.get("owner")):
+            messages.warning(request, warning)
+    else:
+        messages.info(request, _("Nothing was changed."))
 
 
 @require_permission(permissions.TRIAGE)
@@ -145,28 +149,7 @@ def _get_header_context(
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
     is_muted = may_have_mute(group) and has_mute(group, now)
-    forms: dict[str, GroupActionForm] = {}
-    allowed = get_allowed_sources(request.user, permissions.TRIAGE)
-    if allowed.covers(row.all_sources.sources):
-        names = ["assign", "links", "unmerge"]
-        for is_active, covered, start, end in (
-            (is_muted, group.muted_sources, "mute", "unmute"),
-            (group.is_held, group.held_sources, "hold", "release"),
-            (group.is_closed, group.fixed_sources if group.state == GroupState.FIXED else None, "resolve", "reopen"),
-        ):
-            names.append(end if is_active else start)
-            if is_active and covered is not None and row.all_sources.by_source.keys() - covered:
-                names.append(start)  # Extends the decision to the other sources.
-        forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
-        if "resolve" in forms:
-            forms["resolve"].initial["open_count"] = row.open_in_all_sources
-            if not get_allowed_sources(request.user, permissions.RECOVER).covers(row.all_sources.sources):
-                forms["resolve"].fields["fixed_in_generation"].widget = HiddenInput()
-        if rejected_form:
-            forms[rejected_form.name] = rejected_form
-    elif allowed:
-        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release", "reopen"))
-        forms = {form.name: form for form in endings if ends_own_decision(request.user, group, form.get_changes())}
+    forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),
         (_("Muted only for"), is_muted and group.muted_sources),
@@ -188,6 +171,48 @@ def _get_header_context(
         "has_alert_channels": bool(conf().alert_channels),
         "limited_decisions": [(label, sources) for label, sources in decisions if sources],
     }
+
+
+def _build_action_forms(
+    request: HttpRequest,
+    group: FailureGroup,
+    row: group_rows.GroupRow,
+    rejected_form: GroupActionForm | None,
+    *,
+    is_muted: bool,
+) -> dict[str, GroupActionForm]:
+    """Return the forms that the user may submit, by name. A limited user may only end their own decisions."""
+    allowed = get_allowed_sources(request.user, permissions.TRIAGE)
+    if not allowed.covers(row.all_sources.sources):
+        if not allowed:
+            return {}
+        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release", "reopen"))
+        return {form.name: form for form in endings if ends_own_decision(request.user, group, form.get_changes())}
+
+    names = _list_actions(group, row, is_muted=is_muted)
+    forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
+    if "resolve" in forms:
+        forms["resolve"].initial["open_count"] = row.open_in_all_sources
+        if not get_allowed_sources(request.user, permissions.RECOVER).covers(row.all_sources.sources):
+            forms["resolve"].fields["fixed_in_generation"].widget = HiddenInput()
+    if rejected_form:
+        forms[rejected_form.name] = rejected_form
+    return forms
+
+
+def _list_actions(group: FailureGroup, row: group_rows.GroupRow, *, is_muted: bool) -> list[str]:
+    """Return the names of the actions that apply to a group in its current state."""
+    names = ["assign", "links", "unmerge"]
+    fixed_sources = group.fixed_sources if group.state == GroupState.FIXED else None
+    for is_active, covered, start, end in (
+        (is_muted, group.muted_sources, "mute", "unmute"),
+        (group.is_held, group.held_sources, "hold", "release"),
+        (group.is_closed, fixed_sources, "resolve", "reopen"),
+    ):
+        names.append(end if is_active else start)
+        if is_active and covered is not None and row.all_sources.by_source.keys() - covered:
+            names.append(start)  # Extends the decision to the other sources.
+    return names
 
 
 def _get_figures_context(

@@ -229,6 +229,11 @@ class EditForm(SendingForm):
         """Return True unless the stored payload is still the one that the user started to edit, with the same masks."""
         return self.cleaned_data.get("version") != self.initial["version"] or self.has_new_names()
 
+    def discard_submitted_payload(self) -> None:
+        """Show the current payload, with the hidden fields that describe it, instead of the submitted text."""
+        current = {name: self.initial[name] for name in ("payload", "version", "lacks_names", "was_unregistered")}
+        self.data = {**dict(self.data.items()), **current}
+
     def mark_previewed(self) -> bool:
         """Record that the submitted text's diff is being shown. Return True if it had been shown before."""
         digest = get_digest(self.cleaned_data["payload"])

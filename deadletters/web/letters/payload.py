@@ -48,39 +48,57 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             raise field_error("payload", restriction)
         draft = editing.get_draft(dead_letter_id=letter.pk, user=request.user, max_bytes=MAX_EDITED_BYTES)
     except ValidationError as exc:
-        context |= {"restriction": error_message(exc), "unsaved_text": request.POST.get("payload")}
-        if exc.error_dict["payload"][0].code == "too_large":
-            context["replace_command"] = build_command("edit", letter.pk, file="payload.json", comment="…")
-            can_show = (letter.envelope_bytes or 0) <= editing.MAX_PAYLOAD_BYTES
-            context["command"] = build_command("edit", letter.pk, show=True) if can_show else ""
-        status = HTTPStatus.CONFLICT if is_post else HTTPStatus.OK
-        return render(request, "deadletters/letters/edit.html", context, status=status)
+        return _render_restriction(request, letter, context, exc)
 
     context["draft"] = draft
     form.initial["payload"] = draft.text
     if form.has_conflict and form.payload_has_changed():
         # The numbered masks in the submitted text refer to the secrets of the earlier version.
         context["unsaved_text"] = request.POST.get("payload")
-        current = {name: form.initial[name] for name in ("payload", "version", "lacks_names", "was_unregistered")}
-        form.data = {**dict(form.data.items()), **current}
+        form.discard_submitted_payload()
     if is_valid:
         text, step = form.cleaned_data["payload"], request.POST.get("step")
         if step == "recover":
             authorize(request.user, ACTIONS["recover"].permission, sources=[letter.source_table])
-        change = {"dead_letter_id": letter.pk, "text": text, "user": request.user, "row_version": letter.row_version}
         try:
-            context["preview"] = editing.preview(**change, max_bytes=MAX_EDITED_BYTES)
+            context["preview"] = editing.preview(
+                dead_letter_id=letter.pk,
+                text=text,
+                user=request.user,
+                row_version=letter.row_version,
+                max_bytes=MAX_EDITED_BYTES,
+            )
             if form.mark_previewed() and step in ("save", "recover"):
-                number = services.edit_payload(**change, reason=form.cleaned_data["reason"])
-                messages.success(request, _("Saved as version %(number)s.") % {"number": number})
-                if step == "recover":
-                    response = services.recover(dead_letter_id=letter.pk, user=request.user, acknowledge_warnings=True)
-                    level = messages.SUCCESS if response.is_sent else messages.ERROR
-                    messages.add_message(request, level, describe_recovery(response))
+                _save_edit(request, letter, text, form.cleaned_data["reason"], should_recover=step == "recover")
                 return redirect(letter)
         except ValidationError as exc:
             form.add_service_error(exc)
     return render(request, "deadletters/letters/edit.html", context, status=form.status_code)
+
+
+def _render_restriction(
+    request: HttpRequest, letter: DeadLetter, context: dict[str, Any], error: ValidationError
+) -> HttpResponse:
+    """Explain why a payload cannot be edited here. For a large one, add the commands that can edit it."""
+    context = {**context, "restriction": error_message(error), "unsaved_text": request.POST.get("payload")}
+    if error.error_dict["payload"][0].code == "too_large":
+        context["replace_command"] = build_command("edit", letter.pk, file="payload.json", comment="…")
+        can_show = (letter.envelope_bytes or 0) <= editing.MAX_PAYLOAD_BYTES
+        context["command"] = build_command("edit", letter.pk, show=True) if can_show else ""
+    status = HTTPStatus.CONFLICT if request.method == "POST" else HTTPStatus.OK
+    return render(request, "deadletters/letters/edit.html", context, status=status)
+
+
+def _save_edit(request: HttpRequest, letter: DeadLetter, text: str, reason: str, *, should_recover: bool) -> None:
+    """Save a new version of the payload, optionally recover the letter, and report both in messages."""
+    number = services.edit_payload(
+        dead_letter_id=letter.pk, text=text, user=request.user, row_version=letter.row_version, reason=reason
+    )
+    messages.success(request, _("Saved as version %(number)s.") % {"number": number})
+    if should_recover:
+        response = services.recover(dead_letter_id=letter.pk, user=request.user, acknowledge_warnings=True)
+        level = messages.SUCCESS if response.is_sent else messages.ERROR
+        messages.add_message(request, level, describe_recovery(response))
 
 
 def _check_version(value: str) -> str:

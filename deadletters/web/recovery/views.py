@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
@@ -202,21 +203,24 @@ def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
     step = request.POST.get("step")
     if step == "remove":
         form.fields["patch"].required = False
-    dry_run = None
-    if form.is_valid():
-        patch = form.cleaned_data["patch"]
-        if patch and step != "save":
-            dry_run = patching.dry_run(run, patch)
-        else:
-            try:
-                row_version = form.cleaned_data["row_version"]
-                services.set_patch(user=request.user, run_id=run_id, patch=patch, row_version=row_version)
-            except StaleChange:
-                _add_patch_conflict(form, run)
-            except ValidationError:
-                return _render_state_conflict(request, run)
-            else:
-                return redirect(run)
+    if not form.is_valid():
+        return _render_patch(request, run, form)
+    patch = form.cleaned_data["patch"]
+    if patch and step != "save":
+        return _render_patch(request, run, form, dry_run=patching.dry_run(run, patch))
+    try:
+        services.set_patch(user=request.user, run_id=run_id, patch=patch, row_version=form.cleaned_data["row_version"])
+    except StaleChange:
+        _add_patch_conflict(form, run)
+        return _render_patch(request, run, form)
+    except ValidationError:
+        return _render_state_conflict(request, run)
+    return redirect(run)
+
+
+def _render_patch(
+    request: HttpRequest, run: RecoveryRun, form: PatchForm, dry_run: patching.DryRun | None = None
+) -> HttpResponse:
     context = {"run": run, "group": _get_group(run), "form": form, "dry_run": dry_run}
     return render(request, "deadletters/recovery/patch.html", context, status=form.status_code)
 
@@ -308,14 +312,33 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),
     }
     if filters.state or not run.awaits_start:
-        items = runs.list_items(run.pk, filters, failures_first=True)
-        letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
-        retrying = [item.dead_letter_id for item in items.rows if item.is_retrying and not item.ended_at]
-        errors = runs.get_retry_errors(retrying)
-        context["items"] = [
-            (item, letters.get(item.dead_letter_id), errors.get(item.dead_letter_id)) for item in items.rows
-        ]
-        context["next_cursor"] = items.next
+        context |= _get_items_context(run, filters)
+    context |= _get_results_context(run, progress, now)
+    if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
+        elapsed = (now - run.started_at).total_seconds()
+        context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
+    if not progress.is_active and (count := runs.count_new_matches(run)):
+        scope = parse_scope(run.scope)
+        if isinstance(scope, Matching):
+            context |= {"new_match_count": count, "scope_query": scope.filters.query()}
+    return context
+
+
+def _get_items_context(run: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
+    """Return a page of the run's items, each with its letter and the error of its pending retry."""
+    items = runs.list_items(run.pk, filters, failures_first=True)
+    letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
+    retrying = [item.dead_letter_id for item in items.rows if item.is_retrying and not item.ended_at]
+    errors = runs.get_retry_errors(retrying)
+    return {
+        "items": [(item, letters.get(item.dead_letter_id), errors.get(item.dead_letter_id)) for item in items.rows],
+        "next_cursor": items.next,
+    }
+
+
+def _get_results_context(run: RecoveryRun, progress: Progress, now: datetime) -> dict[str, Any]:
+    """Return the details of the results so far. Each is queried only if the page can show it."""
+    context: dict[str, Any] = {}
     if (run.stop_reason or run.has_ended) and (progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)):
         context["has_queued_messages"] = runs.has_queued_messages(run)
     if progress.counts.get(ItemState.RECOVERED):
@@ -325,13 +348,6 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         context["errors"] = runs.count_errors(run.pk)
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:
         context["reasons"] = runs.count_reasons(run.pk)
-    if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
-        elapsed = (now - run.started_at).total_seconds()
-        context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
-    if not progress.is_active and (count := runs.count_new_matches(run)):
-        scope = parse_scope(run.scope)
-        if isinstance(scope, Matching):
-            context |= {"new_match_count": count, "scope_query": scope.filters.query()}
     return context
 
 
