@@ -94,15 +94,7 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
         yield f"It skips {count_open(count)} with {obstacle}."
     if unparsed := simulation.counts.get(Effect.UNPARSED):
         yield f"It may also apply to {count_open(unparsed)} whose error no worker has parsed yet."
-    if policy.is_automatic and policy.max_recoveries and format_error(policy):
-        yield (
-            "A letter leaves this policy if it fails with another error, for example from a half-started server. To"
-            " cover all errors, empty the error class and code."
-        )
-    if policy.is_automatic and policy.max_recoveries and policy.names_one_task and policy.source not in SOURCES:
-        yield from _describe_declaration(policy)
-    if (policy.is_automatic or policy.cause == Cause.NO_HANDLER) and not is_recovery_enabled():
-        yield "Nothing is recovered at the moment, because the recovery schedule is disabled."
+    yield from _describe_caveats(policy)
     if group_letters:
         yield from _describe_group(policy, group_letters)
 
@@ -133,6 +125,20 @@ def find_unexpected_effect(policy: RecoveryPolicy) -> str:
 
 def _count_open(count: int, *, is_complete: bool) -> str:
     return f"{'' if is_complete else 'at least '}{count:,} open letter{'' if count == 1 else 's'}"
+
+
+def _describe_caveats(policy: RecoveryPolicy) -> Iterator[str]:
+    """Yield the caveats that follow from a policy's settings and from the recovery schedule."""
+    is_recovering = policy.is_automatic and policy.max_recoveries
+    if is_recovering and format_error(policy):
+        yield (
+            "A letter leaves this policy if it fails with another error, for example from a half-started server. To"
+            " cover all errors, empty the error class and code."
+        )
+    if is_recovering and policy.names_one_task and policy.source not in SOURCES:
+        yield from _describe_declaration(policy)
+    if (policy.is_automatic or policy.cause == Cause.NO_HANDLER) and not is_recovery_enabled():
+        yield "Nothing is recovered at the moment, because the recovery schedule is disabled."
 
 
 def _describe_declaration(policy: RecoveryPolicy) -> Iterator[str]:
@@ -185,16 +191,9 @@ def _describe_group(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
 
 
 def _describe_action(policy: RecoveryPolicy, ending: str) -> str:
-    letters = f"{display_name(policy.message_type)} letters" if policy.message_type else "letters"
-    letters += f" from {describe_sources([policy.source]) if policy.source else 'any source'}"
-    terms = [get_label(policy.cause)] if policy.cause and not (policy.source and policy.cause == Cause.IMPORTED) else []
-    if error := format_error(policy):
-        terms.append(error)
-    if reason := describe_reason(policy):
-        terms.append(reason)
-    letters += f" ({', '.join(terms)})" if terms else ""
+    letters = _describe_letters(policy)
     if not policy.is_automatic:
-        if policy.cause == Cause.NO_HANDLER and not (policy.source or policy.message_type or error):
+        if policy.cause == Cause.NO_HANDLER and not (policy.source or policy.message_type or format_error(policy)):
             return f"leaves {letters} open until a worker has their handler, when they are recovered automatically"
         return f"leaves {letters} for a person to recover"
     if not policy.max_recoveries:
@@ -208,3 +207,15 @@ def _describe_action(policy: RecoveryPolicy, ending: str) -> str:
     cooldown = format_duration(min(policy.cooldown_seconds, 86_400))  # The limit in `deadletters_evaluate_policy`.
     start = f"within about {cooldown} of the failure"
     return f"recovers {letters} {times}, starting {start}, and then {ending} those that still fail"
+
+
+def _describe_letters(policy: RecoveryPolicy) -> str:
+    """Return a phrase for the letters that a policy selects, such as "letters from any source (KeyError)"."""
+    letters = f"{display_name(policy.message_type)} letters" if policy.message_type else "letters"
+    letters += f" from {describe_sources([policy.source]) if policy.source else 'any source'}"
+    terms = [get_label(policy.cause)] if policy.cause and not (policy.source and policy.cause == Cause.IMPORTED) else []
+    if error := format_error(policy):
+        terms.append(error)
+    if reason := describe_reason(policy):
+        terms.append(reason)
+    return f"{letters} ({', '.join(terms)})" if terms else letters

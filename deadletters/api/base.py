@@ -68,32 +68,41 @@ class Operation:
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
         def wrapper(view: "Endpoint", request: Request, **kwargs: Any) -> HttpResponse:
-            for permission in self.get_permissions():
-                if not request.user.has_perm(permission):
-                    raise PermissionDenied(permission)
-            if self.filters:
-                try:
-                    kwargs["filters"] = self.filters.parse(request.query_params)
-                except ValidationError as error:
-                    return invalid_response(HTTPStatus.BAD_REQUEST, get_errors(error))
-            elif request.query_params:
-                return invalid_response(HTTPStatus.BAD_REQUEST, [_("This URL takes no query parameters.")])
-            if self.body:
-                check_body(view.http_request, ["application/json"])
-
-            def respond() -> HttpResponse:
-                if self.body and not self.is_body_raw:
-                    serializer = self.body(data=_parse_object(request.body))
-                    serializer.is_valid(raise_exception=True)
-                    kwargs["data"] = serializer.validated_data
-                result = method(view, request, **kwargs)
-                return result if isinstance(result, HttpResponse) else json_response(result, self.status)
-
-            with statement_timeout(conf().page_timeout_seconds):
-                return idempotency.respond_once(request, respond) if self.body else respond()
+            return self._handle(method, view, request, kwargs)
 
         wrapper.operation = self  # type: ignore[attr-defined]
         return wrapper
+
+    def _handle(
+        self, method: Callable[..., Any], view: "Endpoint", request: Request, kwargs: dict[str, Any]
+    ) -> HttpResponse:
+        """Check the permissions, the query string and the body of a request, and then call the view's method."""
+        self._check_permissions(request)
+        if self.filters:
+            try:
+                kwargs["filters"] = self.filters.parse(request.query_params)
+            except ValidationError as error:
+                return invalid_response(HTTPStatus.BAD_REQUEST, get_errors(error))
+        elif request.query_params:
+            return invalid_response(HTTPStatus.BAD_REQUEST, [_("This URL takes no query parameters.")])
+        if self.body:
+            check_body(view.http_request, ["application/json"])
+
+        def respond() -> HttpResponse:
+            if self.body and not self.is_body_raw:
+                serializer = self.body(data=_parse_object(request.body))
+                serializer.is_valid(raise_exception=True)
+                kwargs["data"] = serializer.validated_data
+            result = method(view, request, **kwargs)
+            return result if isinstance(result, HttpResponse) else json_response(result, self.status)
+
+        with statement_timeout(conf().page_timeout_seconds):
+            return idempotency.respond_once(request, respond) if self.body else respond()
+
+    def _check_permissions(self, request: Request) -> None:
+        for permission in self.get_permissions():
+            if not request.user.has_perm(permission):
+                raise PermissionDenied(permission)
 
 
 class AlwaysJSON(BaseContentNegotiation):

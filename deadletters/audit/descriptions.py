@@ -214,17 +214,9 @@ def describe(action: OperatorAction) -> str:
     if code not in ACTIONS or (code in ("recover", "export") and not after):
         return get_action_label(code)
     if code == "triage" and after:
-        changes = [f"{each.label}: {each.before or '–'} → {each.after}" for each in get_changes(action, _CANCELLATION)]
-        summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the decision")
-        return ", ".join([summary, *_format_counts(after)])
+        return _describe_triage(action, after)
 
-    recorded = before if code == "policy_deleted" else after or before  # Its `after` has the effect on letters.
-    values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
-    for name in ("outcome", "action", "kind"):
-        values[name] = get_label(values[name])
-    source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
-    values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
-    summary = _get_summary_format(code, before, after) % values
+    summary = _get_summary_format(code, before, after) % _get_summary_values(code, before, after)
 
     if bool(before.get("is_safe_to_repeat")) != bool(after.get("is_safe_to_repeat")):
         return _describe_declaration(summary, before, after)
@@ -234,6 +226,12 @@ def describe(action: OperatorAction) -> str:
     if code in _WITH_COUNTS or "withdrawn" in after:
         return ", ".join([summary, *_format_counts(after)])
     return summary
+
+
+def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
+    changes = [f"{each.label}: {each.before or '–'} → {each.after}" for each in get_changes(action, _CANCELLATION)]
+    summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the decision")
+    return ", ".join([summary, *_format_counts(after)])
 
 
 def _describe_declaration(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
@@ -246,23 +244,33 @@ def _describe_declaration(summary: str, before: Mapping[str, Any], after: Mappin
 
 def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
     """Return the summary from `ACTIONS`, or a more specific one if the recorded values call for it."""
-    if code == "recover" and after.get("outcome") != "sent":
-        return _("Tried to recover: %(outcome)s")
-    if code == "stop" and after.get("outcome") == "revoked":
-        return _("Stopped the message and revoked its current attempt")
-    if code == "retire_subscription" and after.get("type"):
-        return (
-            _("Retired %(type)s for %(perspective)s")
-            if after.get("perspective")
-            else _("Retired the hook for %(type)s")
-        )
-    if code == "export" and after.get("filter"):
-        return _("Exported %(filter)s as %(format)s")
-    if code == "save_view" and after.get("shared"):
-        return _("Saved and shared the view “%(view)s”")
-    if code == "change_view" and before.get("shared") != after.get("shared"):
-        return _("Shared the view “%(view)s”") if after.get("shared") else _("Unshared the view “%(view)s”")
+    match code:
+        case "recover" if after.get("outcome") != "sent":
+            return _("Tried to recover: %(outcome)s")
+        case "stop" if after.get("outcome") == "revoked":
+            return _("Stopped the message and revoked its current attempt")
+        case "retire_subscription" if after.get("type"):
+            if after.get("perspective"):
+                return _("Retired %(type)s for %(perspective)s")
+            return _("Retired the hook for %(type)s")
+        case "export" if after.get("filter"):
+            return _("Exported %(filter)s as %(format)s")
+        case "save_view" if after.get("shared"):
+            return _("Saved and shared the view “%(view)s”")
+        case "change_view" if before.get("shared") != after.get("shared"):
+            return _("Shared the view “%(view)s”") if after.get("shared") else _("Unshared the view “%(view)s”")
     return str(ACTIONS[code][1])
+
+
+def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> Mapping[str, str]:
+    """Return the values for the placeholders of a summary. A value that was not recorded is empty."""
+    recorded = before if code == "policy_deleted" else after or before  # Its `after` has the effect on letters.
+    values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
+    for name in ("outcome", "action", "kind"):
+        values[name] = get_label(values[name])
+    source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
+    values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
+    return values
 
 
 def _format_counts(after: Mapping[str, Any]) -> list[str]:

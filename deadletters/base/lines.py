@@ -46,21 +46,27 @@ def read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
         except (gzip.BadGzipFile, zlib.error, EOFError) as error:
             raise UnreadableFile(f"The compressed file is damaged or incomplete at line {number:,}.") from error
         cost += estimate_cost(chunk)
-        if cost > MAX_COST:
-            raise UnreadableFile(f"Line {number:,} is too large: it needs more than {MAX_COST:,} bytes of memory.")
         if cost > limit:
-            raise UnreadableFile(
-                f"Line {number:,} is too large for a compressed file of this size. If you trust the file, decompress "
-                "it and try again."
-            )
+            raise UnreadableFile(_describe_large_line(number, cost))
         chunks.append(chunk)
-        if not chunk or chunk.endswith(b"\n"):
-            line, chunks = b"".join(chunks), []
-            if line and not line.isspace():
-                previous_number = number
-                yield number, line
-            elif number - previous_number > _MAX_BLANK_LINES:
-                raise UnreadableFile(f"Line {number:,} follows {_MAX_BLANK_LINES:,} blank lines.")
-            if not chunk:
-                return
-            number, cost = number + 1, 0
+        if chunk and not chunk.endswith(b"\n"):
+            continue  # The line goes on in the next chunk.
+
+        line, chunks = b"".join(chunks), []
+        if line and not line.isspace():
+            previous_number = number
+            yield number, line
+        elif number - previous_number > _MAX_BLANK_LINES:
+            raise UnreadableFile(f"Line {number:,} follows {_MAX_BLANK_LINES:,} blank lines.")
+        if not chunk:
+            return
+        number, cost = number + 1, 0
+
+
+def _describe_large_line(number: int, cost: int) -> str:
+    if cost > MAX_COST:
+        return f"Line {number:,} is too large: it needs more than {MAX_COST:,} bytes of memory."
+    return (
+        f"Line {number:,} is too large for a compressed file of this size. If you trust the file, decompress "
+        "it and try again."
+    )

@@ -69,10 +69,7 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
     """
     try:
         length = int(request.META.get("CONTENT_LENGTH") or 0)
-        if max_bytes is None:
-            body = request.body
-        elif length > max_bytes or len(body := request.read(max_bytes + 1)) > max_bytes:
-            raise RequestDataTooBig
+        body = _read_body(request, length, max_bytes)
         is_dropped = not body and _has_unread_body(request)
     except RawPostDataException as error:
         if request.content_type != MULTIPART:
@@ -94,6 +91,18 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
         raise _unsupported_type(content_types)
 
     _check_form(request, body)
+    return body
+
+
+def _read_body(request: HttpRequest, length: int, max_bytes: int | None) -> bytes:
+    """Return the body, whose announced size is `length`. Raises RequestDataTooBig."""
+    if max_bytes is None:
+        return request.body
+    if length > max_bytes:
+        raise RequestDataTooBig
+    body: bytes = request.read(max_bytes + 1)
+    if len(body) > max_bytes:
+        raise RequestDataTooBig
     return body
 
 

@@ -39,7 +39,7 @@ from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Duplicates, Plan
-from deadletters.recovery.preview import build_preview, load_notes
+from deadletters.recovery.preview import Preview, build_preview, load_notes
 from deadletters.recovery.queries import runs
 from deadletters.recovery.queries.letter_waits import get_eta
 from deadletters.triage.letters.actions import ACTIONS
@@ -94,14 +94,7 @@ def handle_recover(context: Context) -> int:
 
 def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
-        authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
-        draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
-        # Otherwise `recover` refuses below, and the same command must work once the flag is added.
-        if (
-            context.options.acknowledge_warnings
-            or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()
-        ):
-            edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
+        _edit_before_recovery(context, letter_id)
     occurrence = DeadLetter.objects.filter(pk=letter_id).values_list("occurrence_count", flat=True).first() or 0
     recovery = recover(
         dead_letter_id=letter_id,
@@ -114,11 +107,7 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if recovery.warnings:
         context.write_message("\n".join([*(f"Warning: {warning}" for warning in recovery.warnings), NOT_ACKNOWLEDGED]))
     if recovery.is_sent:
-        letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
-        for notice in [*map(mask_text, letter.get_warnings()), *destinations.get_notices(letter)]:
-            context.write_message(f"Warning: {notice}")
-        if not context.options.ignore_eta and (eta := get_eta(letter)):
-            context.write_message(f"The task is sent at its ETA, {eta.isoformat()}. Pass --ignore-eta to send it now.")
+        _write_notices(context, letter_id)
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id, occurrence)
 
@@ -129,6 +118,27 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         f"{letter_id}  {outcome.replace('_', ' ')}" + (f", by {actor} at {timestamp}" if actor else ""),
     )
     return SUCCESS if recovery.is_sent else FAILURE
+
+
+def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
+    """Replace the payload with `--edited-file`, unless the recovery will be refused."""
+    authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
+    draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
+    # Otherwise `recover` refuses, and the same command must work once the flag is added.
+    if (
+        context.options.acknowledge_warnings
+        or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()
+    ):
+        edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
+
+
+def _write_notices(context: Context, letter_id: UUID) -> None:
+    """Print the warnings and the ETA of a letter that has been sent."""
+    letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
+    for notice in [*map(mask_text, letter.get_warnings()), *destinations.get_notices(letter)]:
+        context.write_message(f"Warning: {notice}")
+    if not context.options.ignore_eta and (eta := get_eta(letter)):
+        context.write_message(f"The task is sent at its ETA, {eta.isoformat()}. Pass --ignore-eta to send it now.")
 
 
 def _recover_as_run(context: Context, scope: Scope) -> int:
@@ -197,17 +207,7 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     yield f"{run.scope_label}: {count:,} letter{pluralize(count)} in run {run.run_id}"
     if left_out:
         yield f"  Left out, because your permission does not cover their sources: {left_out:,}"
-    for breakdown in preview.breakdowns or ():
-        shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
-        if breakdown.other_letters:
-            shares += f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
-        yield f"  {breakdown.title}: {shares}"
-    if preview.ages is not None:
-        yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
-    if preview.stream_count:
-        yield f"  Streams: {preview.stream_count:,}, each recovered in order"
-    if preview.identical_calls and preview.identical_calls.letters:
-        yield f"  {preview.identical_calls.describe()}. {Duplicates(plan.duplicates).label} (see --duplicates)."
+    yield from _format_contents(preview, plan)
     for risk in preview.risks:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
@@ -219,6 +219,21 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     for note in notes or ():
         yield f"  Note by {note.author}, {note.written_at:%Y-%m-%d}: {mask_text(note.text)}"
     yield f"  Plan: {plan.describe()}"
+
+
+def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:
+    """Yield the lines that break the letters of a run down, and count their streams and identical calls."""
+    for breakdown in preview.breakdowns or ():
+        shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
+        if breakdown.other_letters:
+            shares += f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
+        yield f"  {breakdown.title}: {shares}"
+    if preview.ages is not None:
+        yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
+    if preview.stream_count:
+        yield f"  Streams: {preview.stream_count:,}, each recovered in order"
+    if preview.identical_calls and preview.identical_calls.letters:
+        yield f"  {preview.identical_calls.describe()}. {Duplicates(plan.duplicates).label} (see --duplicates)."
 
 
 def _format_choice(choice: CallChoice) -> str:

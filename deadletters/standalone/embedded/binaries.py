@@ -100,11 +100,8 @@ def find_program(packages: Sequence[Package], version: int | None, server_user: 
         StartupError: No program is available. The message lists the downloads that failed.
     """
     downloads = [_download_from_conda_forge, *([_download_wheel] if _allows_wheels() else [])]
-    for package in packages:
-        for path in _list_installed(package):
-            found = _read_version(path, server_user)
-            if found >= package.min_version and version in (None, found):
-                return Program(package=package, path=path, version=found, origin=str(path))
+    if program := _find_installed(packages, version, server_user):
+        return program
 
     package = packages[0]
     version = version or package.default_version
@@ -131,6 +128,15 @@ def _allows_wheels() -> bool:
     if value not in ("on", "off"):
         raise StartupError(f"DEADLETTERS_THIRD_PARTY_SERVERS: {value!r} must be 'on' or 'off'.")
     return value == "on"
+
+
+def _find_installed(packages: Sequence[Package], version: int | None, server_user: ServerUser | None) -> Program | None:
+    for package in packages:
+        for path in _list_installed(package):
+            found = _read_version(path, server_user)
+            if found >= package.min_version and version in (None, found):
+                return Program(package=package, path=path, version=found, origin=str(path))
+    return None
 
 
 def _list_installed(package: Package) -> Iterator[Path]:
