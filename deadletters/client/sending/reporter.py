@@ -44,6 +44,8 @@ MAX_CLAIM_PAUSE_SECONDS = 60
 """How long a failed recovery that has not been sent stops further claims. It may be impossible to send."""
 STALLED_SECONDS = 2
 """A stopping worker logs its unsent failures once reporting has not worked for this long."""
+MAX_PROBLEMS = 10
+"""How many different errors are remembered, so that they are not logged again."""
 
 Status = dict[str, Any]
 """The content of a heartbeat, as `docs/reference/protocol.md` describes it."""
@@ -106,39 +108,75 @@ class Worker(Protocol):
 
 
 class Reporter(threading.Thread):
-    """Sends a worker's heartbeats and records, from when the worker is ready until it has shut down."""
+    """Sends a worker's heartbeats and records, from when the worker is ready until it has shut down.
+
+    The thread repeats one pass, `communicate()`: a heartbeat, the urgent records, the other records, and a claim of
+    recoveries. Each of these four requests is made only when it is due, and has its own back-off.
+    """
 
     def __init__(self, capture: Capture, dashboard: Dashboard, worker: Worker) -> None:
         super().__init__(name="deadletters-reporter", daemon=True)
-        self.capture, self.spool, self.dashboard, self.worker = capture, capture.spool, dashboard, worker
+        self.capture = capture
+        self.spool = capture.spool
+        self.dashboard = dashboard
+        self.worker = worker
+
+        # The content of heartbeats.
         self.brokers = list(dict.fromkeys([*get_broker_addresses(worker.app), *capture.options.broker_aliases]))
         self.routes = {task: queue for task, queue in list_routes(worker.app).items() if not capture.is_excluded(task)}
         self.worker_id = str(uuid4())
-        self.stopping = threading.Event()
+        self.was_broker_lost = False
+        self.status: Status = {}
+
+        # When each step is due. Times are monotonic.
+        self.next_heartbeat = 0.0
+        self.next_recovery = 0.0
+        self.next_collection = 0.0
+        self.heartbeat_phase = random.uniform(0, MAX_HEARTBEAT_SECONDS)  # noqa: S311
+        """Spreads the heartbeats of workers that start, or reconnect, together."""
+        self.has_sent_heartbeat = False
+        """Records wait for the first heartbeat, whose response corrects their times."""
+        self.has_backlog = False
+        """The last pass ran out of time while it was sending records."""
+        self.are_all_refused_due = True
+        """Whether all refused records are due, as they are when the worker starts and when it stops."""
+
+        # Failed requests.
         self.problems: dict[str, None] = {}
         """The errors since everything last worked, in order. Each is logged once."""
         self.last_success = time.monotonic()
-        self.status: Status = {}
-        self.was_broker_lost = False
-        self.next_heartbeat = self.next_recovery = self.next_collection = 0.0
-        self.heartbeat_phase = random.uniform(0, MAX_HEARTBEAT_SECONDS)  # noqa: S311
-        """Spreads the heartbeats of workers that start, or reconnect, together."""
-        self.are_all_refused_due = True
-        """Whether all refused records are due, as they are when the worker starts and when it stops."""
         self.heartbeat_backoff = Backoff(max_retry_after=MAX_HEARTBEAT_RETRY_AFTER)
         self.urgent_backoff = Backoff(max_seconds=RETRY_SECONDS)  # An acknowledgement must arrive within its lease.
         self.upload_backoff = Backoff()
         self.claim_backoff = Backoff(max_seconds=RETRY_SECONDS)  # Few workers poll, and recoveries wait for them.
         self.backoffs = (self.heartbeat_backoff, self.urgent_backoff, self.upload_backoff, self.claim_backoff)
-        self.has_backlog = False
-        self.has_sent_heartbeat = False
-        """Records wait for the first heartbeat, whose response corrects their times."""
-        self.unsent_log = UnsentLog(self.spool)
+
+        # The shutdown.
+        self.stopping = threading.Event()
         self.deadline = math.inf
+        self.unsent_log = UnsentLog(self.spool)
+
+    # Called by the worker's other threads.
+
+    def wait_until_lost_tasks_are_sent(self) -> None:
+        """Wait briefly while newly found lost tasks are sent. In a crash loop, the next task kills this worker too."""
+        deadline = self.worker.deliveries.last_loss + LOSS_WAIT_SECONDS
+        while time.monotonic() < deadline and not self.problems and self.spool.has_records():
+            time.sleep(0.05)
+
+    def watch_shutdown(self) -> None:
+        """Log unsent failures while a stopping worker waits for its tasks, because a supervisor may kill it.
+
+        Run this in another thread. The reporter's own thread may wait for a response during the whole grace period.
+        """
+        while not self.stopping.wait(1):
+            is_stalled = time.monotonic() > self.last_success + STALLED_SECONDS
+            if self.worker.deliveries.is_stopping and (is_stalled or self.spool.refused_count):
+                self.unsent_log.write(only_failures=True)
 
     def stop(self) -> None:
         """Keep trying until the records so far are sent, for at most `shutdown_seconds`."""
-        spool, seconds = self.spool, self.capture.options.shutdown_seconds
+        seconds = self.capture.options.shutdown_seconds
         self.deadline = time.monotonic() + seconds
         self.stopping.set()
         self.capture.wakeup.set()
@@ -147,10 +185,14 @@ class Reporter(threading.Thread):
         self.unsent_log.write()  # A container's supervisor may kill the worker at any moment.
         self.join(min(2, self.deadline - time.monotonic()))
         if self.is_alive() and self.has_unsent_records():
-            log.warning("The shutdown waits for up to %g seconds to send the spool %s.", seconds, spool.directory)
+            log.warning("The shutdown waits for up to %g seconds to send the spool %s.", seconds, self.spool.directory)
             self.join(self.deadline - time.monotonic())
         self.unsent_log.write()
-        spool.sync()
+        self.spool.sync()
+        self.log_unsent_count()
+
+    def log_unsent_count(self) -> None:
+        spool = self.spool
         spool.measure(force=True)
         if count := spool.waiting_count + spool.refused_count:
             message = "Records that were not sent: %d in %s for the next worker, and %d lost with this worker's memory."
@@ -158,17 +200,7 @@ class Reporter(threading.Thread):
         elif self.unsent_log.count:
             log.warning("All records have now been sent.")
 
-    def is_failing(self) -> bool:
-        return any(backoff.is_failing for backoff in self.backoffs)
-
-    def has_unsent_records(self) -> bool:
-        return self.spool.has_records() or self.spool.refused_count > 0
-
-    def wait_until_lost_tasks_are_sent(self) -> None:
-        """Wait briefly while newly found lost tasks are sent. In a crash loop, the next task kills this worker too."""
-        deadline = self.worker.deliveries.last_loss + LOSS_WAIT_SECONDS
-        while time.monotonic() < deadline and not self.problems and self.spool.has_records():
-            time.sleep(0.05)
+    # The thread's loop.
 
     def run(self) -> None:
         try:
@@ -185,39 +217,37 @@ class Reporter(threading.Thread):
         is_last_pass = False
         while True:
             if self.stopping.is_set() and not is_last_pass:
-                is_last_pass = self.are_all_refused_due = True
-            try:
-                if is_last_pass or self.worker.deliveries.is_stopping:
-                    for backoff in self.backoffs:
-                        backoff.begin_shutdown()
-                if self.communicate(is_last_pass=is_last_pass):
-                    return
-            except Exception as error:
-                problem = self.handle_error(error)
-                is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
-                if is_last_pass and (problem.is_permanent or not is_worth_waiting):
-                    return
-                time.sleep(IDLE_CHECK_SECONDS if problem is error else POLL_SECONDS)
-            else:
-                self.handle_success()
-                self.wait_for_work()
+                is_last_pass = True
+                self.are_all_refused_due = True
+            if self.run_pass(is_last_pass=is_last_pass):
+                return
             if self.is_failing() and time.monotonic() > self.deadline:
                 return
 
-    def watch_shutdown(self) -> None:
-        """Log unsent failures while a stopping worker waits for its tasks, because a supervisor may kill it.
-
-        Run this in another thread. The reporter's own thread may wait for a response during the whole grace period.
-        """
-        while not self.stopping.wait(1):
-            is_stalled = time.monotonic() > self.last_success + STALLED_SECONDS
-            if self.worker.deliveries.is_stopping and (is_stalled or self.spool.refused_count):
-                self.unsent_log.write(only_failures=True)
+    def run_pass(self, *, is_last_pass: bool) -> bool:
+        """Communicate once, and wait until the next pass. Return True if the thread is to end instead."""
+        try:
+            if is_last_pass or self.worker.deliveries.is_stopping:
+                for backoff in self.backoffs:
+                    backoff.begin_shutdown()
+            is_finished = self.communicate(is_last_pass=is_last_pass)
+        except Exception as error:
+            problem = self.handle_error(error)
+            is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
+            if is_last_pass and (problem.is_permanent or not is_worth_waiting):
+                return True
+            time.sleep(IDLE_CHECK_SECONDS if isinstance(error, DashboardError) else POLL_SECONDS)
+            return False
+        if not is_finished:
+            self.handle_success()
+            self.wait_for_work()
+        return is_finished
 
     def wait_for_work(self) -> None:
         seconds = POLL_SECONDS
         if not self.stopping.is_set() and self.can_claim():
-            seconds = min(seconds, max(self.next_recovery - time.monotonic(), 0))
+            seconds_until_claim = max(self.next_recovery - time.monotonic(), 0)
+            seconds = min(seconds, seconds_until_claim)
         if self.capture.wakeup.wait(seconds):
             self.gather_outcomes()
 
@@ -233,89 +263,51 @@ class Reporter(threading.Thread):
 
         An error ends the pass. The next one leaves out that kind of request until its back-off has ended.
         """
-        now, has_outcomes = time.monotonic(), self.capture.wakeup.is_set()
+        now = time.monotonic()
+        has_outcomes = self.capture.wakeup.is_set()
         self.capture.wakeup.clear()
+        self.check_broker()
+        self.collect_lost_tasks_if_due(now)
+        self.send_heartbeat_if_due(now)
+        if not self.has_sent_heartbeat:
+            self.spool.sync()
+            return False
+
+        has_sent_all = self.send_records(now, has_outcomes=has_outcomes, is_last_pass=is_last_pass)
+        if has_sent_all:
+            self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
+            if self.are_all_refused_due:
+                self.are_all_refused_due = False
+                self.capture.wakeup.set()  # The next pass sends them.
+                return False
+            if is_last_pass:
+                return self.send_last_heartbeats()
+            if self.have_counts_changed():  # The Sources page is out of date.
+                self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
+
+        if not is_last_pass:
+            self.claim_if_due()
+        return False
+
+    def check_broker(self) -> None:
+        """Make a heartbeat due if the worker has lost or regained its broker."""
         if self.worker.has_lost_broker() != self.was_broker_lost:
-            self.was_broker_lost, self.next_heartbeat = not self.was_broker_lost, 0
+            self.was_broker_lost = not self.was_broker_lost
+            self.next_heartbeat = 0
+
+    def collect_lost_tasks_if_due(self, now: float) -> None:
         if now >= self.next_collection:
             self.next_collection = now + JOURNAL_SECONDS
             self.worker.deliveries.open_journal()
             self.worker.deliveries.collect(self.spool)
+
+    # Heartbeats.
+
+    def send_heartbeat_if_due(self, now: float) -> None:
         if now >= self.next_heartbeat and not self.heartbeat_backoff.seconds_left:
             with self.attempt(self.heartbeat_backoff):
                 self.send_heartbeat()
             self.has_sent_heartbeat = True
-        if not self.has_sent_heartbeat:
-            self.spool.sync()
-            return False
-        if self.send_records(now, has_outcomes=has_outcomes, is_last_pass=is_last_pass):
-            self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
-            if self.are_all_refused_due:
-                self.are_all_refused_due = False
-                self.capture.wakeup.set()
-                return False
-            if is_last_pass:
-                return self.send_last_heartbeats()
-            # The number of waiting records is left to the next heartbeat, because it keeps changing in an incident.
-            reported = (self.status["refused"], self.status["dropped"])
-            if reported != (self.spool.refused_count, self.spool.count_dropped()):  # The Sources page is out of date.
-                self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
-        if not is_last_pass and time.monotonic() >= self.next_recovery and self.can_claim():
-            with self.attempt(self.claim_backoff):
-                self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
-        return False
-
-    @contextmanager
-    def attempt(self, backoff: Backoff) -> Iterator[None]:
-        """Extend a back-off if the block raises an error, and otherwise end it."""
-        removed_count = self.spool.removed_count
-        try:
-            yield
-        except Exception as error:
-            if self.spool.removed_count > removed_count:  # An earlier request of the block has worked.
-                backoff.reset()
-            backoff.add_failure(error.retry_after if isinstance(error, DashboardError) else 0)
-            raise
-        backoff.reset()
-
-    def can_claim(self) -> bool:
-        """Return False if a claim might not be acknowledged in time, or a run has yet to learn that it is failing."""
-        if (
-            not self.has_sent_heartbeat
-            or self.claim_backoff.seconds_left
-            or self.urgent_backoff.seconds_left > RETRY_SECONDS
-        ):
-            return False
-        if not (self.urgent_backoff.is_failing or self.upload_backoff.is_failing or self.has_backlog):
-            return True
-        has_failed_recovery = self.spool.has_awaited("failure", max_age=MAX_CLAIM_PAUSE_SECONDS)
-        return not (has_failed_recovery or self.spool.has_awaited("acknowledgement"))
-
-    def send_records(self, now: float, *, has_outcomes: bool, is_last_pass: bool) -> bool:
-        """Send the urgent records and then the others, unless they have to wait. Return True if all have been sent."""
-        deliveries, removed_count = self.worker.deliveries, self.spool.removed_count
-        self.has_backlog = False
-        if self.urgent_backoff.seconds_left:
-            is_waiting = self.spool.has_awaited(*URGENT_KINDS)
-        else:
-            with self.attempt(self.urgent_backoff):
-                is_waiting = self.has_backlog = not self.dashboard.send_urgent(self.status, deliveries, SEND_SECONDS)
-        # A worker that has just found lost tasks may be in a crash loop.
-        may_end_soon = is_last_pass or deliveries.is_stopping or now < deliveries.last_loss + LOSS_WAIT_SECONDS
-        is_due = now >= self.dashboard.next_upload or may_end_soon or self.spool.has_awaited("failure", "success")
-        if is_due and not self.upload_backoff.seconds_left:
-            with self.attempt(self.upload_backoff):
-                if self.spool.has_records() and not self.dashboard.send_records(self.status, SEND_SECONDS):
-                    is_waiting = self.has_backlog = True
-        elif self.spool.has_records():
-            is_waiting = True
-        if self.has_backlog:
-            self.capture.wakeup.set()
-        elif is_waiting:
-            self.spool.sync()
-        if self.spool.removed_count > removed_count:
-            self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
-        return not is_waiting
 
     def send_last_heartbeats(self) -> bool:
         """Tell the dashboard that the worker has stopped. Return False if that has to wait."""
@@ -329,12 +321,34 @@ class Reporter(threading.Thread):
 
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         self.spool.measure(force=is_stopped)
-        errors = [self.spool.write_error, *self.worker.deliveries.list_warnings(), *list(self.problems)[-1:]]
+        self.status = self.build_status(is_stopped=is_stopped)
+        self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())
+        self.capture.counter.confirm_batch()
+        self.spool.mark_dropped_as_reported()
+
+        uncertain_spools = self.capture.uncertain_spools
+        if not is_stopped:
+            self.worker.deliveries.deaths.prune()
+            self.worker.deliveries.collect_others()
+            self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
+        have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
+
+        now = time.monotonic()
+        if have_warnings_changed:
+            self.next_heartbeat = now
+        else:
+            interval = self.dashboard.heartbeat_seconds
+            elapsed = (now - self.heartbeat_phase) % interval
+            self.next_heartbeat = now + (interval - elapsed)
+
+    def build_status(self, *, is_stopped: bool) -> Status:
+        last_problems = list(self.problems)[-1:]
+        errors = [self.spool.write_error, *self.worker.deliveries.list_warnings(), *last_problems]
         if self.was_broker_lost:
             errors.append("The worker has lost its connection to the broker, so it can run no tasks.")
         errors.append(describe_silent_loggers(self.worker.app, self.capture))
         is_amqp = describe_broker(self.worker.app).startswith("amqp")
-        self.status = {
+        return {
             "worker_id": self.worker_id,
             "name": self.worker.hostname,
             "build": self.capture.build,
@@ -353,40 +367,127 @@ class Reporter(threading.Thread):
             "fail_on_logged_exception": self.capture.options.fail_on_logged_exception,
             "ignore_logged_errors": list(self.capture.options.ignore_logged_errors),
         }
-        self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())
-        self.capture.counter.confirm_batch()
-        self.spool.mark_dropped_as_reported()
-        uncertain_spools = self.capture.uncertain_spools
-        if not is_stopped:
-            self.worker.deliveries.deaths.prune()
-            self.worker.deliveries.collect_others()
-            self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
-        have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
-        now = time.monotonic()
-        seconds = self.dashboard.heartbeat_seconds - (now - self.heartbeat_phase) % self.dashboard.heartbeat_seconds
-        self.next_heartbeat = now + (0 if have_warnings_changed else seconds)
+
+    def have_counts_changed(self) -> bool:
+        """Return True if the numbers of refused and dropped records differ from those in the last heartbeat.
+
+        The number of waiting records is left to the next heartbeat, because it keeps changing in an incident.
+        """
+        reported = (self.status["refused"], self.status["dropped"])
+        current = (self.spool.refused_count, self.spool.count_dropped())
+        return reported != current
+
+    # Records.
+
+    def send_records(self, now: float, *, has_outcomes: bool, is_last_pass: bool) -> bool:
+        """Send the urgent records and then the others, unless they have to wait. Return True if all have been sent."""
+        removed_count = self.spool.removed_count
+        self.has_backlog = False
+        has_sent_urgent = self.send_urgent_records()
+        has_sent_others = self.send_other_records(now, is_last_pass=is_last_pass)
+        has_sent_all = has_sent_urgent and has_sent_others
+        if self.has_backlog:
+            self.capture.wakeup.set()
+        elif not has_sent_all:
+            self.spool.sync()
+        if self.spool.removed_count > removed_count:
+            delay = 0 if has_outcomes else POLL_SECONDS
+            self.next_recovery = min(self.next_recovery, now + delay)
+        return has_sent_all
+
+    def send_urgent_records(self) -> bool:
+        """Return True if no urgent record is left."""
+        if self.urgent_backoff.seconds_left:
+            return not self.spool.has_awaited(*URGENT_KINDS)
+        with self.attempt(self.urgent_backoff):
+            if not self.dashboard.send_urgent(self.status, self.worker.deliveries, SEND_SECONDS):
+                self.has_backlog = True
+                return False
+        return True
+
+    def send_other_records(self, now: float, *, is_last_pass: bool) -> bool:
+        """Return True if no other record is left."""
+        deliveries = self.worker.deliveries
+        may_be_in_crash_loop = now < deliveries.last_loss + LOSS_WAIT_SECONDS  # It has just found lost tasks.
+        may_end_soon = is_last_pass or deliveries.is_stopping or may_be_in_crash_loop
+        is_due = now >= self.dashboard.next_upload or may_end_soon or self.spool.has_awaited("failure", "success")
+        if not is_due or self.upload_backoff.seconds_left:
+            return not self.spool.has_records()
+        with self.attempt(self.upload_backoff):
+            if self.spool.has_records() and not self.dashboard.send_records(self.status, SEND_SECONDS):
+                self.has_backlog = True
+                return False
+        return True
+
+    def has_unsent_records(self) -> bool:
+        return self.spool.has_records() or self.spool.refused_count > 0
+
+    # Recoveries.
+
+    def claim_if_due(self) -> None:
+        if time.monotonic() >= self.next_recovery and self.can_claim():
+            with self.attempt(self.claim_backoff):
+                seconds = self.dashboard.recover(self.status, self.worker.get_queues())
+                self.next_recovery = time.monotonic() + seconds
+
+    def can_claim(self) -> bool:
+        """Return False if a claim might not be acknowledged in time, or a run has yet to learn that it is failing."""
+        if not self.has_sent_heartbeat or self.claim_backoff.seconds_left:
+            return False
+        if self.urgent_backoff.seconds_left > RETRY_SECONDS:
+            return False
+        are_records_delayed = self.urgent_backoff.is_failing or self.upload_backoff.is_failing or self.has_backlog
+        if not are_records_delayed:
+            return True
+        has_failed_recovery = self.spool.has_awaited("failure", max_age=MAX_CLAIM_PAUSE_SECONDS)
+        return not (has_failed_recovery or self.spool.has_awaited("acknowledgement"))
+
+    # Errors and back-offs.
+
+    @contextmanager
+    def attempt(self, backoff: Backoff) -> Iterator[None]:
+        """Extend a back-off if the block raises an error, and otherwise end it."""
+        removed_count = self.spool.removed_count
+        try:
+            yield
+        except Exception as error:
+            if self.spool.removed_count > removed_count:  # An earlier request of the block has worked.
+                backoff.reset()
+            backoff.add_failure(error.retry_after if isinstance(error, DashboardError) else 0)
+            raise
+        backoff.reset()
+
+    def is_failing(self) -> bool:
+        return any(backoff.is_failing for backoff in self.backoffs)
 
     def handle_error(self, error: Exception) -> DashboardError:
         """Log an error unless it has been logged before, and prepare the records for a wait."""
         problem = error if isinstance(error, DashboardError) else DashboardError(f"Reporting has failed: {error!r}")
-        if not isinstance(problem, DashboardBusy) or time.monotonic() > self.last_success + MAX_BUSY_SECONDS:
-            if str(problem) not in self.problems:
-                # An unexpected error may quote a task's arguments, which only the dashboard can mask.
-                summary = problem if problem is error else "Reporting has failed."
-                log.error("%s Failures wait in %s.", summary, self.spool.directory, exc_info=problem is not error)
-            self.problems.pop(str(problem), None)  # The heartbeat reports the last one.
-            self.problems = dict.fromkeys([*self.problems, str(problem)][-10:])
+        is_tolerated = isinstance(problem, DashboardBusy) and time.monotonic() <= self.last_success + MAX_BUSY_SECONDS
+        if not is_tolerated:
+            self.add_problem(problem, is_unexpected=problem is not error)
         with suppress(OSError):
             self.spool.sync()
         return problem
+
+    def add_problem(self, problem: DashboardError, *, is_unexpected: bool) -> None:
+        """Log a problem if it is new, and make it the last one, which the heartbeat reports."""
+        message = str(problem)
+        if message not in self.problems:
+            # An unexpected error may quote a task's arguments, which only the dashboard can mask.
+            summary = "Reporting has failed." if is_unexpected else problem
+            log.error("%s Failures wait in %s.", summary, self.spool.directory, exc_info=is_unexpected)
+        self.problems.pop(message, None)
+        self.problems = dict.fromkeys([*self.problems, message][-MAX_PROBLEMS:])
 
     def handle_success(self) -> None:
         if self.is_failing():  # The pass has left out the request that fails.
             return
         self.last_success = time.monotonic()
-        if self.problems:
-            reset_repeats()  # Each outage is logged only once, so its line must not count as a repeat.
-            log.warning("Reporting to the dashboard works again.")
-            if self.problems.keys() & self.status.get("warnings", []):  # The Sources page shows the problem.
-                self.next_heartbeat = min(self.next_heartbeat, time.monotonic() + RETRY_SECONDS)
-            self.problems = {}
+        if not self.problems:
+            return
+        reset_repeats()  # Each outage is logged only once, so its line must not count as a repeat.
+        log.warning("Reporting to the dashboard works again.")
+        if self.problems.keys() & self.status.get("warnings", []):  # The Sources page shows the problem.
+            self.next_heartbeat = min(self.next_heartbeat, time.monotonic() + RETRY_SECONDS)
+        self.problems = {}
