@@ -53,19 +53,26 @@ class Uploader:
     def send(self, read_batches: Callable[[], Iterable[list[Record]]], seconds: float) -> bool:
         """Send until `seconds` have passed. Return False if the time ran out. Raises DashboardError."""
         deadline = time.monotonic() + seconds
-        for _ in range(2 if self.skipped else 1):
+        passes = 2 if self.skipped else 1  # The skipped records have their turn in the second pass.
+        for _ in range(passes):
             for records in read_batches():
-                remaining = {record["record_id"]: record for record in records}
-                while due := list(filter(self._is_due, remaining.values())):
-                    batch = due[: self._choose_size(due)]
-                    if self._send_batch(batch):
-                        for record in batch:
-                            del remaining[record["record_id"]]
-                    if time.monotonic() > deadline:
-                        return False
-                self._set_aside_endings(remaining.values())
+                if not self._send_due_records(records, deadline):
+                    return False
             self.skipped.clear()
         self.limit, self.failure_count = BATCH_SIZE, 0
+        return True
+
+    def _send_due_records(self, records: list[Record], deadline: float) -> bool:
+        """Send records in as many requests as they need. Return False if the time ran out."""
+        remaining = {record["record_id"]: record for record in records}
+        while due := list(filter(self._is_due, remaining.values())):
+            batch = due[: self._choose_size(due)]
+            if self._send_batch(batch):
+                for record in batch:
+                    del remaining[record["record_id"]]
+            if time.monotonic() > deadline:
+                return False
+        self._set_aside_endings(remaining.values())
         return True
 
     def _is_due(self, record: Record) -> bool:
@@ -96,14 +103,7 @@ class Uploader:
         except RequestFailed as error:
             if not self._is_caused_by(batch, error):
                 raise
-            if len(batch) > 1:
-                self.limit, self.failure_count = len(batch) // 2, 0
-                return False
-            if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and self.failure_count < ATTEMPTS:
-                return False
-            self._suspect(batch[0]).is_refused = True
-            may_be_too_large = _blames_content(error) or _is_large(batch[0])
-            if may_be_too_large and not error.retry_after and batch[0].pop("decoded", None):
+            if self._prepare_retry(batch, error):
                 return False
             self.refuse(batch[0], str(error))
             if error.retry_after:
@@ -137,6 +137,21 @@ class Uploader:
         if self._suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]:
             return True
         self.skipped.add(record["record_id"])
+        return False
+
+    def _prepare_retry(self, batch: list[Record], error: RequestFailed) -> bool:
+        """Shrink a batch that has caused an error. Return False if it is a single record that has to be refused."""
+        if len(batch) > 1:
+            self.limit, self.failure_count = len(batch) // 2, 0
+            return True
+        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and self.failure_count < ATTEMPTS:
+            return True
+        record = batch[0]
+        self._suspect(record).is_refused = True
+        may_be_too_large = _blames_content(error) or _is_large(record)
+        if may_be_too_large and not error.retry_after:
+            decoded = record.pop("decoded", None)  # The record may fit without it.
+            return bool(decoded)
         return False
 
     def _check_empty_request(self) -> None:

@@ -138,27 +138,44 @@ def read_abandoned(path: Path) -> Iterator[Iterator[Entry | None]]:
             path.unlink(missing_ok=True)
 
 
+class _Head(NamedTuple):
+    """The fields of `_HEAD`. A mark counts only if it has the entry's checksum."""
+
+    progress: int
+    progress_checksum: int
+    acknowledged: int
+    acknowledged_checksum: int
+    length: int
+    checksum: int
+
+
 def _read_entries(descriptor: int) -> Iterator[Entry | None]:
     """Erase each task's entry once the caller has handled it, so that another attempt continues with the next."""
     size, end = os.fstat(descriptor).st_size, 0
     for offset in range(0, size, BLOCK_BYTES):
         if offset < end:
             continue
-        head = os.pread(descriptor, _HEAD.size, offset).ljust(_HEAD.size, b"\0")
-        progress, progress_checksum, _, acknowledged_checksum, length, checksum = _HEAD.unpack(head)
-        if not length:
+        head = _Head._make(_HEAD.unpack(os.pread(descriptor, _HEAD.size, offset).ljust(_HEAD.size, b"\0")))
+        if not head.length:
             continue
-        is_complete = _HEAD.size < length <= size - offset
-        content = os.pread(descriptor, length - _HEAD.size, offset + _HEAD.size) if is_complete else b""
-        if not content or zlib.crc32(content) != checksum:
-            yield None
+        is_complete = _HEAD.size < head.length <= size - offset
+        entry = _read_entry(descriptor, offset, head) if is_complete else None
+        yield entry
+        if entry is None:
             continue
-        is_json, values = marshal.loads(content)  # noqa: S302 - only this user can write the file
-        yield Entry(
-            typed_json.decode(json.loads(values)) if is_json else values,
-            progress if progress_checksum == checksum else STARTED,
-            acknowledged_checksum == checksum,
-        )
-        end = offset + length
+        end = offset + head.length
         if offset:
-            os.pwrite(descriptor, bytes(length), offset)
+            os.pwrite(descriptor, bytes(head.length), offset)
+
+
+def _read_entry(descriptor: int, offset: int, head: _Head) -> Entry | None:
+    """Return the entry at an offset, or None if its content is damaged."""
+    content = os.pread(descriptor, head.length - _HEAD.size, offset + _HEAD.size)
+    if not content or zlib.crc32(content) != head.checksum:
+        return None
+    is_json, values = marshal.loads(content)  # noqa: S302 - only this user can write the file
+    return Entry(
+        values=typed_json.decode(json.loads(values)) if is_json else values,
+        progress=head.progress if head.progress_checksum == head.checksum else STARTED,
+        is_acknowledged=head.acknowledged_checksum == head.checksum,
+    )
