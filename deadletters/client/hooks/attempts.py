@@ -216,26 +216,35 @@ class ObservedTrace:
             with self.attempt.observe():
                 result = self.trace(*args, **kwargs)
         except BaseException as error:
-            outcome = self.attempt.outcome
-            if outcome is None or outcome.state == states.SUCCESS:
-                outcome = Outcome.from_error(error, *([WORK_DONE_WARNING] if outcome else []))
-            if self.on_escape:
-                self.on_escape(error, outcome)
-            elif isinstance(error, Exception | SystemExit):
-                vars(error)[_OUTCOME_ATTRIBUTE] = outcome
-            else:  # Before billiard 4.3, an exception such as CancelledError ends the process without a report.
-                with suppress(OSError):
-                    _get_outcome_path(self.directory, self.attempt.task_id, os.getpid()).write_text(outcome.dump())
+            self._report_escape(error)
             raise
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
             return result if result[0] else TraceResult(result, Outcome(states.RETRY))
-        if outcome.state == states.SUCCESS and outcome.has_logged_problem(self.attempt.recovery):
-            journal.mark(self.attempt.slot, journal.LOGGED_PROBLEM)
-        elif outcome.state in (states.SUCCESS, states.RETRY):
-            journal.mark(self.attempt.slot, journal.SUCCEEDED if outcome.state == states.SUCCESS else journal.RETRIED)
-        is_plain = outcome.state == states.SUCCESS and not (outcome.has_logged_error or outcome.logged_warning)
-        return result if is_plain else TraceResult(result, outcome)
+        if outcome.state == states.SUCCESS:
+            has_logged_problem = outcome.has_logged_problem(self.attempt.recovery)
+            journal.mark(self.attempt.slot, journal.LOGGED_PROBLEM if has_logged_problem else journal.SUCCEEDED)
+            if not outcome.has_logged_error and not outcome.logged_warning:
+                return result
+        elif outcome.state == states.RETRY:
+            journal.mark(self.attempt.slot, journal.RETRIED)
+        return TraceResult(result, outcome)
+
+    def _report_escape(self, error: BaseException) -> None:
+        """Get the outcome to the main process, although the trace function has raised an exception."""
+        outcome = self.attempt.outcome
+        if outcome is None:
+            outcome = Outcome.from_error(error)
+        elif outcome.state == states.SUCCESS:
+            outcome = Outcome.from_error(error, WORK_DONE_WARNING)
+
+        if self.on_escape:
+            self.on_escape(error, outcome)
+        elif isinstance(error, Exception | SystemExit):
+            vars(error)[_OUTCOME_ATTRIBUTE] = outcome
+        else:  # Before billiard 4.3, an exception such as CancelledError ends the process without a report.
+            with suppress(OSError):
+                _get_outcome_path(self.directory, self.attempt.task_id, os.getpid()).write_text(outcome.dump())
 
 
 def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
@@ -354,9 +363,7 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
         error: An exception that Celery has not handled, such as one from the result backend or from `on_failure`.
     """
     if attempt.is_retried:  # Whatever happened afterwards, the next attempt decides.
-        cause = value.exc if isinstance(value, Retry) else value
-        summary = attribution(cause).message if attempt.recovery and isinstance(cause, BaseException) else ""
-        return Outcome(states.RETRY, retry_at=attempt.retry_at, retry_error=summary)
+        return _describe_retry(attempt, value)
     if state == states.SUCCESS:
         return Outcome.from_error(error, WORK_DONE_WARNING) if error else Outcome(states.SUCCESS)
 
@@ -367,10 +374,28 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
         if own_error.sig is not None and own_error.sig.id in attempt.published:  # It has its own ID or count.
             return Outcome(states.RETRY)
         return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
+    return _describe_failure(attempt, task, state, own_error, error)
+
+
+def _describe_retry(attempt: Attempt, value: Any) -> Outcome:
+    cause = value.exc if isinstance(value, Retry) else value
+    summary = ""
+    if attempt.recovery and isinstance(cause, BaseException):
+        summary = attribution(cause).message
+    return Outcome(states.RETRY, retry_at=attempt.retry_at, retry_error=summary)
+
+
+def _describe_failure(
+    attempt: Attempt, task: Task, state: str | None, own_error: BaseException, error: BaseException | None
+) -> Outcome:
+    """Return the outcome of a task that failed with `own_error`. `_find_outcome` describes the other arguments."""
+    warnings: list[LetterWarning] = []
     # Celery reports these two like errors of the task if it cannot encode the result or publish the next task.
-    is_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
-    is_done = is_done and not _was_raised_in(own_error, task.run, task.before_start)
-    warnings = [WORK_DONE_WARNING] * is_done + [REUSED_ID_WARNING] * (attempt.task_id in attempt.published)
+    may_be_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
+    if may_be_done and not _was_raised_in(own_error, task.run, task.before_start):
+        warnings.append(WORK_DONE_WARNING)
+    if attempt.task_id in attempt.published:
+        warnings.append(REUSED_ID_WARNING)
     outcome = Outcome.from_error(own_error, *warnings)
     if outcome.failure and error and error is not own_error:
         detail = {**outcome.failure.detail, "error while handling the failure": format_summary(error)}

@@ -448,42 +448,60 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.report_retry(outcome)
             if outcome.failure and capture.get_excluded_errors(self.recovery).intersection(outcome.error_classes):
                 outcome = self.outcome = Outcome(states.IGNORED)
-            is_discarded = outcome.state == states.REVOKED and self.delivery is None and self.time_start is None
-            if self.recovery and is_discarded and REASON_HEADER in self.message.headers:
-                self.consumer.refuse(self.type, self.recovery, "revoked", REVOKED_REFUSAL)
-            elif self.recovery and outcome.state in (states.IGNORED, states.REVOKED):
-                # The letter would otherwise wait for a receipt that never comes.
-                verb = "raised Ignore" if outcome.state == states.IGNORED else "was revoked"
-                failure = Failure(message=f"The recovered task {verb}.")
-                reason = SourceReason.TASK_IGNORED if outcome.state == states.IGNORED else SourceReason.TASK_REVOKED
-                outcome = Outcome(states.FAILURE, failure, reason, (UNKNOWN_OUTCOME_WARNING,))
+            outcome = self.handle_skipped_recovery(outcome)
             if outcome.failure:
-                warnings = [*outcome.warnings, *self.find_warnings(is_queued=is_queued)]
-                capture.add_failure(
-                    self.message,
-                    self.mark_if_expected(outcome.failure, outcome),
-                    reason=outcome.reason,
-                    task_name=self.type,
-                    task_id=str(self.id),
-                    app=self.app,
-                    queues=self.consumer.get_all_queues(),
-                    payload=self.message.payload,
-                    is_workflow_sent=self.has_returned and has_later_steps(self.message),
-                    time_limits=self.find_sender_limits(outcome.reason),
-                    worker=self.hostname,
-                    attempts=self.get_retries() + 1,
-                    warnings=warnings,
-                    is_acknowledged=self.acknowledged,
-                    is_rejected=is_rejected and not self.acknowledged,
-                )
-            elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
-                capture.add_receipt(
-                    task_name=self.type, token=self.recovery.token, logged_warning=outcome.logged_warning
-                )
-            if outcome.state == states.SUCCESS and self.follows_delivery:
-                has_logged_problem = outcome.has_logged_problem(self.recovery)
-                capture.spool.add(describe_success(self.describe(), has_logged_problem=has_logged_problem))
+                self.spool_failure(outcome.failure, outcome, is_queued=is_queued, is_rejected=is_rejected)
+            elif outcome.state == states.SUCCESS:
+                self.spool_success(outcome)
         self.end_delivery(outcome.state)
+
+    def handle_skipped_recovery(self, outcome: Outcome) -> Outcome:
+        """Refuse a recovery that was ignored or revoked, or return a failure for it. Return other outcomes unchanged.
+
+        The letter would otherwise wait for a receipt that never comes.
+        """
+        if not self.recovery:
+            return outcome
+        if outcome.state == states.IGNORED:
+            message, reason = "The recovered task raised Ignore.", SourceReason.TASK_IGNORED
+        elif outcome.state == states.REVOKED:
+            is_discarded = self.delivery is None and self.time_start is None
+            if is_discarded and REASON_HEADER in self.message.headers:
+                self.consumer.refuse(self.type, self.recovery, "revoked", REVOKED_REFUSAL)
+                return outcome
+            message, reason = "The recovered task was revoked.", SourceReason.TASK_REVOKED
+        else:
+            return outcome
+        return Outcome(states.FAILURE, Failure(message=message), reason, (UNKNOWN_OUTCOME_WARNING,))
+
+    def spool_failure(self, failure: Failure, outcome: Outcome, *, is_queued: bool, is_rejected: bool) -> None:
+        warnings = [*outcome.warnings, *self.find_warnings(is_queued=is_queued)]
+        self.consumer.capture.add_failure(
+            self.message,
+            self.mark_if_expected(failure, outcome),
+            reason=outcome.reason,
+            task_name=self.type,
+            task_id=str(self.id),
+            app=self.app,
+            queues=self.consumer.get_all_queues(),
+            payload=self.message.payload,
+            is_workflow_sent=self.has_returned and has_later_steps(self.message),
+            time_limits=self.find_sender_limits(outcome.reason),
+            worker=self.hostname,
+            attempts=self.get_retries() + 1,
+            warnings=warnings,
+            is_acknowledged=self.acknowledged,
+            is_rejected=is_rejected and not self.acknowledged,
+        )
+
+    def spool_success(self, outcome: Outcome) -> None:
+        """Write a success only if a letter may be waiting for it: after a recovery, or after an earlier delivery."""
+        capture = self.consumer.capture
+        if self.recovery and self.recovery.task_id == self.id:
+            capture.add_receipt(task_name=self.type, token=self.recovery.token, logged_warning=outcome.logged_warning)
+        if self.follows_delivery:
+            has_logged_problem = outcome.has_logged_problem(self.recovery)
+            capture.spool.add(describe_success(self.describe(), has_logged_problem=has_logged_problem))
 
     def report_retry(self, outcome: Outcome) -> None:
         """Keep a recovery from looking lost while its retry waits."""
