@@ -81,17 +81,16 @@ def bind_call(
     stored, current = parameters.partition(";")[0], describe_parameters(task.run)
     if not stored or (signature := read_signature(task.run)) is None:
         return list(args), dict(kwargs)
-    old, new, is_wrapped = stored.split(", "), current.split(", "), _is_wrapped(task)
+    old, new = stored.split(", "), current.split(", ")
+    is_wrapped = _is_wrapped(task)
     count = prepended + len(args)
-    # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
-    reach = max(count, len([name for name in old if name not in kwargs])) if is_wrapped and count else count
+    reach = _count_reachable(old, count, kwargs, is_wrapped=is_wrapped)
     has_moved = _has_moved(stored, current, reach)
-    change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
+    change = _describe_change(stored, current)
     if has_moved and not by_name:
         raise ArgumentsMoved(f"The task {task.name} {change}.{_describe_positions(task, stored, kwargs)}")
 
-    # A wrapper may have supplied these all along. The names of keyword-only parameters are not stored.
-    supplied = [name for name in signature.parameters if name in old or name not in new] if is_wrapped else None
+    supplied = _list_supplied(signature, old, new) if is_wrapped else None
     positions = list(range(len(args)))
     keywords: dict[str, int] = {}
     try:
@@ -102,16 +101,49 @@ def bind_call(
     except SignatureChanged as error:
         text = f"The task {task.name} {change}. {error}{_describe_positions(task, stored, kwargs)}"
         has_choice = has_moved and (is_wrapped or _fits_by_position(signature, count, kwargs))
-        raise (ArgumentsMoved if has_choice else SignatureChanged)(text) from None
+        error_class = ArgumentsMoved if has_choice else SignatureChanged
+        raise error_class(text) from None
+
     values = [args[index] for index in positions]
     moved = {name: args[index] for name, index in keywords.items()}
-    # A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
-    for name, parameter in list(signature.parameters.items())[len(values) :]:
-        has_value = name in moved or (name not in kwargs and type(parameter.default) in _PLAIN_TYPES)
-        if is_wrapped or prepended or not has_value or moved.keys().isdisjoint(new):
-            break
-        values.append(moved.pop(name, parameter.default))
+    if not is_wrapped and not prepended:
+        _make_positional(signature, new, values, moved, kwargs)
     return values, moved | dict(kwargs)
+
+
+def _count_reachable(old: list[str], count: int, kwargs: Mapping[str, Any], *, is_wrapped: bool) -> int:
+    """Return how many leading parameters may receive one of `count` positional arguments."""
+    if not is_wrapped or not count:
+        return count
+    # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
+    return max(count, len([name for name in old if name not in kwargs]))
+
+
+def _describe_change(stored: str, current: str) -> str:
+    return "does not accept this call" if stored == current else f"took ({stored}) and now takes ({current})"
+
+
+def _list_supplied(signature: Signature, old: list[str], new: list[str]) -> list[str]:
+    """Return the parameters that a wrapper may have supplied all along. Keyword-only names are not stored."""
+    return [name for name in signature.parameters if name in old or name not in new]
+
+
+def _make_positional(
+    signature: Signature, new: list[str], values: list[Any], moved: dict[str, Any], kwargs: Mapping[str, Any]
+) -> None:
+    """Transfer arguments from `moved` to the end of `values`, as far as plain defaults can fill the gaps.
+
+    A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
+    """
+    for name, parameter in list(signature.parameters.items())[len(values) :]:
+        if moved.keys().isdisjoint(new):
+            return
+        if name in moved:
+            values.append(moved.pop(name))
+        elif name not in kwargs and type(parameter.default) in _PLAIN_TYPES:
+            values.append(parameter.default)
+        else:
+            return
 
 
 def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, by_name: bool = True) -> None:

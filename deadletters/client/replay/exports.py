@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from deadletters.client.messaging.messages import ARGUMENT_HEADERS
@@ -136,39 +136,61 @@ def _read_file(path: Path) -> bytes:
     return data
 
 
-def _read_letter(path: Path, dead_letter_id: str | UUID | None) -> tuple[dict[str, Any], bytes]:
-    """Return the fields of a letter in a JSON or JSON Lines export, and their JSON text."""
-    data, invalid = _read_file(path), f"{path} is not a JSON export of a dead letter"
+class _Record(NamedTuple):
+    """An object in an export, and its JSON text."""
+
+    fields: dict[str, Any]
+    text: bytes
+
+
+def _read_letter(path: Path, dead_letter_id: str | UUID | None) -> _Record:
+    """Return the letter with this ID in a JSON or JSON Lines export, or else its only letter."""
+    records = [record for record in _read_records(path) if record.fields.keys() not in ({"export"}, {"end"})]
+    if dead_letter_id:
+        records = [record for record in records if record.fields.get("dead_letter_id") == str(dead_letter_id)]
+        if not records:
+            raise CannotReplay(f"{path} has no letter with the ID {dead_letter_id}.")
+    if not records:
+        raise CannotReplay(f"{path} has no letters.")
+    if len(records) > 1:
+        raise CannotReplay(f"{path} has {len(records):,} records. Choose a letter with --letter ID.")
+    _clean_letter(records[0].fields, path)
+    return records[0]
+
+
+def _read_records(path: Path) -> list[_Record]:
+    data = _read_file(path)
     try:
         data = data.decode(json.detect_encoding(data)).encode()  # A shell or an editor may have changed the encoding.
         lines = [line for line in data.splitlines() if line.strip()]
         is_json_lines = bool(lines) and lines[0].rstrip().endswith(b"}")
-        records = [(json.loads(text, parse_int=_parse_int), text) for text in (lines if is_json_lines else [data])]
+        texts = lines if is_json_lines else [data]
+        records = [_Record(json.loads(text, parse_int=_parse_int), text) for text in texts]
     except (ValueError, RecursionError) as error:
-        raise CannotReplay(f"{invalid}: {error}.") from error
-    if not all(isinstance(fields, dict) for fields, _ in records):
-        raise CannotReplay(f"{invalid}: the value is not a JSON object.")
+        raise _invalid_export(path, str(error)) from error
+    if not all(isinstance(record.fields, dict) for record in records):
+        raise _invalid_export(path, "the value is not a JSON object")
+    return records
 
-    records = [(fields, text) for fields, text in records if fields.keys() not in ({"export"}, {"end"})]
-    if dead_letter_id:
-        records = [(fields, text) for fields, text in records if fields.get("dead_letter_id") == str(dead_letter_id)]
-    if not records:
-        raise CannotReplay(f"{path} has no letter{f' with the ID {dead_letter_id}' if dead_letter_id else 's'}.")
-    if len(records) > 1:
-        raise CannotReplay(f"{path} has {len(records):,} records. Choose a letter with --letter ID.")
 
-    letter, text = records[0]
+def _clean_letter(letter: dict[str, Any], path: Path) -> None:
+    """Check the types of a letter's fields, and parse its ID and time in place."""
     for name, expected in (_REQUIRED_FIELDS | _OPTIONAL_FIELDS).items():
-        if type(letter.get(name)) is not expected and (name in _REQUIRED_FIELDS or letter.get(name) is not None):
-            raise CannotReplay(f'{invalid}: "{name}" is missing or has the wrong type.')
+        value = letter.get(name)
+        is_left_out = value is None and name not in _REQUIRED_FIELDS
+        if not is_left_out and type(value) is not expected:
+            raise _invalid_export(path, f'"{name}" is missing or has the wrong type')
     if "payload" not in letter:
-        raise CannotReplay(f'{invalid}: "payload" is missing.')
+        raise _invalid_export(path, '"payload" is missing')
     try:
         letter["message_id"] = UUID(letter["message_id"])
         letter["sent_at"] = datetime.fromisoformat(letter["sent_at"]) if letter.get("sent_at") else None
     except ValueError as error:
-        raise CannotReplay(f'{invalid}: "message_id" or "sent_at" is invalid.') from error
-    return letter, text
+        raise _invalid_export(path, '"message_id" or "sent_at" is invalid') from error
+
+
+def _invalid_export(path: Path, reason: str) -> CannotReplay:
+    return CannotReplay(f"{path} is not a JSON export of a dead letter: {reason}.")
 
 
 def _parse_int(digits: str) -> int | Decimal:

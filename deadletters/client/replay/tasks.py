@@ -7,7 +7,7 @@ import json
 import sys
 from collections.abc import Mapping
 from types import TracebackType
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from celery import Celery, Task, states
 from celery.app.task import Context
@@ -25,6 +25,15 @@ from deadletters.common.introspect import class_name
 from deadletters.common.log_records import RecordFactory
 
 
+class _TaskMessage(NamedTuple):
+    """A decoded message. `fields` has the task's name, ID and retries, wherever its protocol keeps them."""
+
+    args: list[Any]
+    kwargs: dict[str, Any]
+    fields: dict[str, Any]
+    headers: dict[str, Any]
+
+
 def prepare_task(
     app: Celery, export: Export, *, allow_pickle: bool, by_position: bool, accept_logged_errors: bool
 ) -> Replay:
@@ -33,29 +42,20 @@ def prepare_task(
         raise CannotReplay('The letter is not a Celery task. To replay a handler, use "manage.py dead_letters replay".')
     app.loader.import_default_modules()  # They can also register serializers and types.
     letter = export.letter
-    payload, headers = _decode(export, allow_pickle=allow_pickle)
-    if isinstance(payload, dict):  # Protocol 1.
-        fields, payload = {**payload, **headers}, [payload.get("args") or [], payload.get("kwargs") or {}, None]
-    else:
-        fields = dict(headers)
-    match payload:
-        case [[*args], dict(kwargs), _]:
-            pass
-        case _:
-            raise CannotReplay("The payload does not have the arguments of a Celery task.")
-
-    name = str(fields.get("task") or letter["type"])
+    message = _read_message(export, allow_pickle=allow_pickle)
+    name = str(message.fields.get("task") or letter["type"])
     if (task := app.tasks.get(name)) is None:
         raise NoHandler(f'The Celery app "{app.main}" has no task named {name}. Is this the app that its workers use?')
+    parameters = "" if by_position else get_parameters(export.metadata)
     try:
-        call = bind_call(task, "" if by_position else get_parameters(export.metadata), args, kwargs)
+        args, kwargs = bind_call(task, parameters, message.args, message.kwargs)
     except SignatureChanged as error:
         raise CannotReplay(f"{error} To pass the arguments as they were sent, use --by-position.") from error
-    retries = fields.get("retries")
+    retries = message.fields.get("retries")
     options = {
-        "task_id": str(fields.get("id") or letter["message_id"]),
+        "task_id": str(message.fields.get("id") or letter["message_id"]),
         "retries": retries if isinstance(retries, int) else max(letter["attempts"] - 1, 0),
-        "headers": Context(headers).headers,  # Only those that are not Celery's own.
+        "headers": Context(message.headers).headers,  # Only those that are not Celery's own.
         "routing_key": letter.get("destination"),
     }
 
@@ -63,7 +63,7 @@ def prepare_task(
         errors = CaughtErrors(keeps_records=not accept_logged_errors, earlier_error=sys.exception(), task=task)
         RecordFactory.install()
         current_errors.set(errors)  # `Replay.run` has copied the context.
-        result = _apply_task(task, *call, options)
+        result = _apply_task(task, args, kwargs, options)
         if errors.chosen:
             _raise_caught(errors.chosen)
         return result
@@ -77,6 +77,19 @@ def prepare_task(
         time_limit=soft_limit or task.time_limit or app.conf.task_time_limit,
         timeout_error=SoftTimeLimitExceeded if soft_limit else TimeLimitExceeded,
     )
+
+
+def _read_message(export: Export, *, allow_pickle: bool) -> _TaskMessage:
+    payload, headers = _decode(export, allow_pickle=allow_pickle)
+    if isinstance(payload, dict):  # Protocol 1.
+        fields = {**payload, **headers}
+        payload = [payload.get("args") or [], payload.get("kwargs") or {}, None]
+    else:
+        fields = dict(headers)
+    match payload:
+        case [[*args], dict(kwargs), _]:
+            return _TaskMessage(args, kwargs, fields, headers)
+    raise CannotReplay("The payload does not have the arguments of a Celery task.")
 
 
 def _decode(export: Export, *, allow_pickle: bool) -> tuple[Any, dict[str, Any]]:
