@@ -75,23 +75,32 @@ class JSONReader:
         """Read up to the end of the next scalar or empty container, adding the containers that open to `stack`."""
         kind, token = self._next()
         while True:
-            parent, key = stack[-1], None
-            if isinstance(parent, JSONObject):
-                if kind != "string" or self._next()[1] != ":":
-                    return self._stop()
-                key, (kind, token) = _read_string(token), self._next()
-            value = self._convert(kind, token)
-            self.values += 1
-            # The members of a container that is too deep are still read, to find its end.
-            item = Gap.TOO_DEEP if isinstance(value, list) and len(stack) > MAX_DEPTH else value
-            if key is not None or not self.gap:
-                parent.append(item if key is None else (key, item))
+            value = self._read_member(stack, kind, token)
             if not isinstance(value, list):
                 return not self.gap
             kind, token = self._next()
             if token == _get_closer(value):
                 return True
             stack.append(value)
+
+    def _read_member(self, stack: list[list[Any]], kind: str | None, token: str) -> Any:
+        """Add the member that starts with a token to the open container. Return its value, or the gap."""
+        parent, key = stack[-1], None
+        if isinstance(parent, JSONObject):
+            if kind != "string" or self._next()[1] != ":":
+                self._stop()
+                return self.gap
+            key = _read_string(token)
+            kind, token = self._next()
+        value = self._convert(kind, token)
+        self.values += 1
+        # The members of a container that is too deep are still read, to find its end.
+        item = Gap.TOO_DEEP if len(stack) > MAX_DEPTH and isinstance(value, list) else value
+        if key is not None:
+            parent.append((key, item))
+        elif not self.gap:
+            parent.append(item)
+        return value
 
     def _close_containers(self, stack: list[list[Any]]) -> bool:
         """Read the closing brackets after a value. Return True if another value follows."""

@@ -83,39 +83,62 @@ _UNKNOWN_NAME = _Omitted("its name cannot be shown")
 
 def build_view(value: Any, limits: ViewLimits) -> View:
     """Convert any value. The outer levels come first, so that one large argument does not displace the others."""
-    root = [_convert_scalar(value)]
-    pending: deque[tuple[Any, Any, tuple[int, ...]]] = deque([(root, 0, ())])
-    values, characters, is_complete = limits.values, limits.characters, True
-    while pending:
-        parent, key, ancestors = pending.popleft()
-        item, is_whole = parent[key], True
-        if type(item) is str and len(item) > _SHORT_LENGTH:
-            if is_whole := len(item) <= characters:
-                characters -= len(item)
-                item = _check_text(item)
-            else:
-                item = _Omitted(f"{len(item):,} characters")
-        elif id(item) in ancestors:
-            item, is_whole = _Omitted("a cycle"), False
-        elif type(item) in (NoneType, bool, int, float, str, _Omitted):
-            pass
-        elif values <= 0 or len(ancestors) >= limits.depth:
-            item, is_whole = _TOO_LARGE, False
-        else:
-            path = (*ancestors, id(item))
-            item, is_whole = _convert_container(item, limits.items)
-            children = _get_children(item)
-            size = sum(len(name) for name in children if type(name) is str)
-            size += sum(len(text) for text in children.values() if type(text) is str and len(text) <= _SHORT_LENGTH)
-            values -= len(children)
-            if size <= characters:
-                characters -= size
-                pending.extend((item, name, path) for name in children)
-            else:
-                item, is_whole = _TOO_LARGE, False
-        parent[key] = {OMITTED: item.description} if type(item) is _Omitted else item
-        is_complete = is_complete and is_whole
-    return View(root[0], is_complete)
+    return _ViewBuilder(limits).build(value)
+
+
+class _ViewBuilder:
+    """Converts one value, level by level, and keeps count of what its limits still allow."""
+
+    def __init__(self, limits: ViewLimits) -> None:
+        self.limits = limits
+        self.values_left = limits.values
+        self.characters_left = limits.characters
+        self.is_complete = True
+        self.pending: deque[tuple[Any, Any, tuple[int, ...]]] = deque()
+        """The container and the key of each item that is still to be converted, and the IDs of its ancestors."""
+
+    def build(self, value: Any) -> View:
+        root = [_convert_scalar(value)]
+        self.pending.append((root, 0, ()))
+        while self.pending:
+            parent, key, ancestors = self.pending.popleft()
+            item = parent[key]
+            if type(item) is str and len(item) > _SHORT_LENGTH:
+                item = self._add_long_text(item)
+            elif id(item) in ancestors:
+                item = self._leave_out(_Omitted("a cycle"))
+            elif type(item) not in (NoneType, bool, int, float, str, _Omitted):
+                item = self._add_container(item, ancestors)
+            parent[key] = {OMITTED: item.description} if type(item) is _Omitted else item
+        return View(root[0], self.is_complete)
+
+    def _add_long_text(self, text: str) -> str | _Omitted:
+        if len(text) > self.characters_left:
+            return self._leave_out(_Omitted(f"{len(text):,} characters"))
+        self.characters_left -= len(text)
+        return _check_text(text)
+
+    def _add_container(self, value: Any, ancestors: tuple[int, ...]) -> list[Any] | dict[str, Any] | _Omitted:
+        """Convert a collection or object if its keys and short strings fit, and queue its items."""
+        if self.values_left <= 0 or len(ancestors) >= self.limits.depth:
+            return self._leave_out(_TOO_LARGE)
+        container, is_whole = _convert_container(value, self.limits.items)
+        if not is_whole:
+            self.is_complete = False
+        children = _get_children(container)
+        size = sum(len(name) for name in children if type(name) is str)
+        size += sum(len(text) for text in children.values() if type(text) is str and len(text) <= _SHORT_LENGTH)
+        self.values_left -= len(children)
+        if size > self.characters_left:
+            return self._leave_out(_TOO_LARGE)
+        self.characters_left -= size
+        path = (*ancestors, id(value))
+        self.pending.extend((container, name, path) for name in children)
+        return container
+
+    def _leave_out(self, replacement: _Omitted) -> _Omitted:
+        self.is_complete = False
+        return replacement
 
 
 def _get_children(container: object) -> dict[Any, Any]:
@@ -140,12 +163,17 @@ def _convert_scalar(value: Any) -> Any:
             return float.__float__(value) if math.isfinite(value) else float.__repr__(value)
         if issubclass(type(value), bytes | bytearray | memoryview):
             return _Omitted(f"{memoryview(value).nbytes:,} bytes")
-        for cls, to_text in _TEXT_FORMS.items():
-            if safe_isinstance(value, cls):
-                text = to_text(value)
-                return _check_text(text) if len(text) <= _SHORT_LENGTH else text
+        return _convert_to_text(value)
     except Exception:
         return _Omitted("unreadable")
+
+
+def _convert_to_text(value: Any) -> Any:
+    """Return the text of a string, date or the like, and any other value unchanged."""
+    for cls, to_text in _TEXT_FORMS.items():
+        if safe_isinstance(value, cls):
+            text = to_text(value)
+            return _check_text(text) if len(text) <= _SHORT_LENGTH else text
     return value
 
 
@@ -164,12 +192,7 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
         elif type(field_names) is tuple:
             pairs = zip(field_names, tuple.__iter__(value), strict=True)
         elif cls := next((cls for cls in _SEQUENCES if safe_isinstance(value, cls)), None):
-            items, rest = list(islice(cls.__iter__(value), limit)), cls.__len__(value) - limit
-            for index, name in enumerate(items[:-1], 1):
-                if _may_be_name(name) and (len(items) == 2 or bytes.startswith(name, b"--")):
-                    items[index] = _UNKNOWN_NAME
-            notice = [_Omitted(f"{rest:,} more items")] if rest > 0 else []
-            return [*map(_convert_scalar, items), *notice], not notice
+            return _convert_sequence(value, cls, limit)
         else:
             pairs = _read_attributes(value)
         # With only some of its keys, {"value": "x", "name": "password"} would no longer be masked.
@@ -177,6 +200,19 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
         return (_convert_pairs(pairs), True) if len(pairs) <= limit else (_TOO_LARGE, False)
     except Exception:  # For example, a task that is still running has changed the value.
         return _Omitted("unreadable"), False
+
+
+def _convert_sequence(value: Any, cls: Any, limit: int) -> tuple[list[Any], bool]:
+    """Return the first `limit` items of a collection whose built-in class is `cls`, and whether it has no more."""
+    items = list(islice(cls.__iter__(value), limit))
+    rest = cls.__len__(value) - limit
+    for index, name in enumerate(items[:-1], 1):
+        if _may_be_name(name) and (len(items) == 2 or bytes.startswith(name, b"--")):
+            items[index] = _UNKNOWN_NAME
+    converted = list(map(_convert_scalar, items))
+    if rest > 0:
+        return [*converted, _Omitted(f"{rest:,} more items")], False
+    return converted, True
 
 
 def _read_attributes(value: object) -> Iterator[tuple[str, Any]]:
