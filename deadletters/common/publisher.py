@@ -88,13 +88,8 @@ class Publisher:
                 timeout=self._timeout,  # Also limits the wait for the confirmation.
             )
         except Exception as exc:
-            if type(exc).__name__ in _TEMPORARY_REJECTIONS:
-                raise NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}") from exc
-            if _SIZE_REJECTION.search(str(exc)):
-                raise MessageTooLarge(f"The message is too large for the broker: {exc}") from exc
-            is_rejected = isinstance(exc, ChannelError)  # The broker has replied about this particular message.
-            if not is_rejected and isinstance(exc, (OSError, *self.connection.connection_errors)):
-                raise PublishUnconfirmed(f"The broker did not confirm the message: {exc}") from exc
+            if error := self._translate_error(exc):
+                raise error from exc
             raise
         self._confirmed_at = time.monotonic()
         if self._was_returned:
@@ -125,6 +120,17 @@ class Publisher:
             self.connection = self._connect()
             return self._prepare(queue)
         return True
+
+    def _translate_error(self, exc: Exception) -> Exception | None:
+        """Return the exception that tells what has become of a message, or None if the error is of another kind."""
+        if type(exc).__name__ in _TEMPORARY_REJECTIONS:
+            return NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}")
+        if _SIZE_REJECTION.search(str(exc)):
+            return MessageTooLarge(f"The message is too large for the broker: {exc}")
+        is_rejected = isinstance(exc, ChannelError)  # The broker has replied about this particular message.
+        if not is_rejected and isinstance(exc, (OSError, *self.connection.connection_errors)):
+            return PublishUnconfirmed(f"The broker did not confirm the message: {exc}")
+        return None
 
     def _on_return(self, *_: Any) -> None:
         """Record that the queue is missing: an AMQP broker returns an unroutable message, then confirms it."""

@@ -18,6 +18,14 @@ def get_error_code(exc: BaseException) -> str | None:
     if sqlstate:
         return sqlstate
     status = get_http_status(exc)
+    code = _find_library_code(exc, status)
+    if not status:
+        return code
+    return f"HTTP {status}, {code}" if code else f"HTTP {status}"
+
+
+def _find_library_code(exc: BaseException, status: int | None) -> str | None:
+    """Return the first attribute that looks like a library's own code: a name, or a number other than the status."""
     # Beside a status, a `code` property is a deprecated alias that issues a warning, as in aiohttp.
     code = getattr_static(exc, "code", None) if status else safe_getattr(exc, "code")
     error = safe_getattr(exc, "error")  # The parsed response of Stripe or Azure
@@ -32,9 +40,11 @@ def get_error_code(exc: BaseException) -> str | None:
         candidates += errors[0].get("reason"), errors[0].get("code")
     for value in candidates:
         is_number = type(value) is int and 0 < abs(value) < 1_000_000 and value != status
-        if name := str(value) if is_number and safe_isinstance(exc, Exception) else _if_matches(value, _CODE):
-            return f"HTTP {status}, {name}" if status else name
-    return f"HTTP {status}" if status else None
+        if is_number and safe_isinstance(exc, Exception):
+            return str(value)
+        if name := _if_matches(value, _CODE):
+            return name
+    return None
 
 
 def get_sqlstate(exc: BaseException) -> str | None:

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import islice
 from textwrap import dedent
 from types import CodeType
-from typing import Any
+from typing import Any, NamedTuple
 
 MAX_STATEMENT_LINES = 40
 
@@ -66,6 +66,15 @@ def is_application_file(file: str, application_path: str = "") -> bool:
     return not _LIBRARY_PATH.search(file.replace("\\", "/"))
 
 
+class _Position(NamedTuple):
+    """Where an instruction is in its file, as in `co_positions()`. Columns count bytes."""
+
+    line: int | None = None
+    end_line: int | None = None
+    column: int | None = None
+    end_column: int | None = None
+
+
 @lru_cache(maxsize=1_024)
 def read_statement(file: str, code: CodeType, line_number: int, instruction: int) -> str:
     """Return the whole statement at a line, or "" if its file is missing or has changed since it was imported.
@@ -87,25 +96,45 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
         nodes: list[Any] = [node for node in ast.walk(ast.parse(source)) if hasattr(node, "end_col_offset")]
     except Exception:  # For example, the frame belongs to a template.
         return own_line
-    position = next(islice(code.co_positions(), instruction // 2, None), None) if instruction >= 0 else None
-    _, end_line, column, end_column = position if position and position[0] == line_number else (None,) * 4
-    if end_column and not any((node.end_lineno, node.end_col_offset) == (end_line, end_column) for node in nodes):
+    position = _find_position(code, line_number, instruction)
+    end = (position.end_line, position.end_column)
+    if position.end_column and not any((node.end_lineno, node.end_col_offset) == end for node in nodes):
         return ""
 
-    # The body of a statement such as `if` is left out.
-    spans = [
-        range(node.lineno, node.body[0].lineno if hasattr(node, "body") else (node.end_lineno or 0) + 1)
-        for node in nodes
-        if isinstance(node, ast.stmt) and not isinstance(node, ast.Match)
-    ]
-    span = next((span for span in spans if line_number in span), None)
+    span = _find_statement_lines(nodes, line_number)
     if span is None or len(span) > MAX_STATEMENT_LINES:
         return own_line
     statement = [lines[number - 1].rstrip() for number in span]
-    index = span.index(line_number)
-    line = statement[index].encode()  # Columns count bytes.
-    prefix = line[: column or 0].decode(errors="replace")
-    if end_column and "," in "".join([*statement[:index], prefix]):
-        expression = line[column : end_column if end_line == line_number else None].decode(errors="replace")
-        statement.insert(index + 1, " " * len(prefix) + "^" * len(expression))
+    if position.end_column:
+        _insert_carets(statement, span.index(line_number), position)
     return dedent("\n".join(filter(None, statement)))
+
+
+def _find_position(code: CodeType, line_number: int, instruction: int) -> _Position:
+    """Return an instruction's position, which is empty unless it is known and starts on this line."""
+    if instruction < 0:
+        return _Position()
+    position = _Position._make(next(islice(code.co_positions(), instruction // 2, None), _Position()))
+    return position if position.line == line_number else _Position()
+
+
+def _find_statement_lines(nodes: Sequence[Any], line_number: int) -> range | None:
+    """Return the line numbers of the first statement that covers a line, without the body of one such as `if`."""
+    for node in nodes:
+        if not isinstance(node, ast.stmt) or isinstance(node, ast.Match):
+            continue
+        end = node.body[0].lineno if hasattr(node, "body") else (node.end_lineno or 0) + 1
+        if node.lineno <= line_number < end:
+            return range(node.lineno, end)
+    return None
+
+
+def _insert_carets(statement: list[str], index: int, position: _Position) -> None:
+    """Underline the expression that starts in the line `index` of a statement, if a comma precedes it."""
+    line = statement[index].encode()
+    prefix = line[: position.column or 0].decode(errors="replace")
+    if "," not in "".join([*statement[:index], prefix]):
+        return
+    end_column = position.end_column if position.end_line == position.line else None
+    expression = line[position.column : end_column].decode(errors="replace")
+    statement.insert(index + 1, " " * len(prefix) + "^" * len(expression))

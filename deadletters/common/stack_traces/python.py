@@ -131,6 +131,7 @@ def _find_last_section(lines: list[str]) -> list[str]:
     return list(dropwhile(lambda line: not line.strip(), lines[start:end])) or lines
 
 
+# complexipy: ignore (a parser with one branch per kind of line)
 def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:  # noqa: C901 - one branch per kind of line
     """Return each exception with all of its frames, outermost exception first."""
     sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
