@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from queues.masking.secrets.formats import Span
 from queues.masking.secrets.names import Kind, Names
@@ -70,8 +71,9 @@ _AFTER_NAME = re.compile(
 # Matches the text before a fragment, reversed: the start of the name, and then the word before it.
 _BEFORE_FRAGMENT = re.compile(r"(?P<name>[\w.-]*+)(?:[ ](?P<word>[A-Za-z2]++))?")
 _BEFORE_SECRET_KEY = ("?", "&", "invalid ", "incorrect ", "wrong ")
+_BEFORE_PUBLIC_TOKEN = ("page", "continuation", "pagination", "idempotency", "unexpected")
 _PAIR_START = re.compile(rf"[\[(]\s*+b?{_QUOTE}\Z")
-_PAIR_END = re.compile(rf"b?({_STRING}|\d++)(?!,[ ]?['\"])", _FLAGS)
+_PAIR_END = re.compile(rf"b?(?P<value>{_STRING}|\d++)(?!,[ ]?['\"])", _FLAGS)
 _TAG_START = re.compile(r"<(?:[\w.-]++:)?\Z")
 _ELEMENT_TEXT = re.compile(r"<!\[CDATA\[(?>[^\]]|\](?!\]>))*+(?:\]\]>)?|[^<…]++(?=</|…|\Z)")
 _HEADER_VALUE = re.compile(r"""(?> = (?: "[^"\r\n]*+"? | '[^'\r\n]*+'? ) | [^\r\n"'] )++""", _FLAGS)
@@ -79,7 +81,7 @@ _MORE_WORDS = re.compile(r"(?>[ ][^\s=:;,'\"]{1,30}+){1,30}+(?=[;\r\n]|\Z)")
 _PROSE = re.compile(r"[.,:;]?[ ][A-Za-z][a-z']*+(?![\w=+/-])")
 _NEXT_ASSIGNMENT = re.compile(r"[A-Za-z_]++=[^=\s]")
 _FIRST_MESSAGE = re.compile(
-    rf"""\[ \s*+ (?: \w{{1,30}} \( (?:string=|\[)? | \{{ ['"]message['"]:[ ]? )? ({_STRING})""", _FLAGS
+    rf"""\[ \s*+ (?: \w{{1,30}} \( (?:string=|\[)? | \{{ ['"]message['"]:[ ]? )? (?P<message> {_STRING} )""", _FLAGS
 )
 _WORDS_BEFORE_VALUE = re.compile(
     r"""
@@ -129,6 +131,8 @@ _EXPRESSION = re.compile(
     """,
     re.VERBOSE | re.MULTILINE,
 )
+_NEXT_KEYWORD_ARGUMENT = re.compile(r"(?<=[\w)\]]), \w++=")
+_LITERAL = re.compile(r"""['"]|\d{4}""")
 _LITERAL_NAME = re.compile(
     r"""
     (?: \[ | \w= | (?:get\w*+|pop|env|fetch|config|header|code)\( (?:\w++,[ ])? ) (['"]) [\w ./:-]*+ \1  # a name
@@ -159,208 +163,324 @@ _COLUMN_PATTERNS = {
 _COLUMNS = [(trigger, re.compile(pattern, re.I | re.MULTILINE)) for trigger, pattern in _COLUMN_PATTERNS.items()]
 
 
+@dataclass(slots=True)
+class _Field:
+    """A name that might be secret, at one place in a text.
+
+    Attributes:
+        before: The text before the name, up to `_CONTEXT` characters.
+        previous_word: The word that one space separates from the name, or "".
+    """
+
+    name: str
+    before: str
+    previous_word: str
+
+
 def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
     """Yield the offsets of the values that have a secret name."""
     position, has_secret_name = 0, False
     for fragment in names.fragment.finditer(lowercase):
-        end = fragment.end()
-        if end <= position:
+        if fragment.end() <= position:  # The fragment is part of the previous secret.
             continue
-        left = text[max(fragment.start() - _CONTEXT, 0) : fragment.start()]
-        reverse = next(_BEFORE_FRAGMENT.finditer(left[::-1]))
-        start = fragment.start() - len(reverse["name"])
-        name, before = text[start:end], left[: len(left) - len(reverse["name"])]
-        if before.endswith("\\") and name[0] in "nrt":  # An escaped line break
-            name, before = name[1:], "\n"
-        kind = names.get_kind(name)
-        has_secret_name = has_secret_name or kind is not None
-        separator = _AFTER_NAME.match(text, end)
+        field = _read_field(text, fragment)
+        kind = names.get_kind(field.name)
+        if kind is not None:
+            has_secret_name = True
+        separator = _AFTER_NAME.match(text, fragment.end())
         if not separator:
             continue
-        if reverse["word"]:
-            word = reverse["word"][::-1]
-            kind = _get_kind_of_phrase(word, name, kind, separator[0], names)
-        if kind is None and name in ("key", "code") and before.lower().endswith(_BEFORE_SECRET_KEY):
-            kind = Kind.POSSIBLE
-        if kind and (span := _find_value(text, name, kind, before, separator)):
-            position = span[1]
+        kind = _get_kind_in_context(field, kind, separator, names)
+        if kind and (span := _find_value(text, field, kind, separator)):
+            _start, position = span
             yield span
     if has_secret_name:
         yield from _find_in_objects(text, names)
         yield from _find_in_columns(text, lowercase, names)
 
 
-def _get_kind_of_phrase(word: str, name: str, kind: Kind | None, separator: str, names: Names) -> Kind | None:
-    """Return the kind of a name that follows a word, as in "API key: x" or "page token: x"."""
-    if kind in (None, Kind.POSSIBLE) and not names.is_secret(word) and names.is_secret(f"{word}_{name}"):
-        return names.get_kind(f"{word}_{name}")
-    # Before "=", the word is more likely to be a verb, as in "cannot sync token=x".
-    if "=" not in separator and word.lower() in ("page", "continuation", "pagination", "idempotency", "unexpected"):
-        return kind and names.get_kind(f"{word}_{name}")
+def _read_field(text: str, fragment: re.Match[str]) -> _Field:
+    """Extend a fragment to the left, to get the whole name and the text before it."""
+    start, end = fragment.span()
+    left = text[max(start - _CONTEXT, 0) : start]
+    reverse = next(_BEFORE_FRAGMENT.finditer(left[::-1]))
+    prefix_length = len(reverse["name"])
+    name, before = text[start - prefix_length : end], left[: len(left) - prefix_length]
+    if before.endswith("\\") and name[0] in "nrt":  # An escaped line break
+        name, before = name[1:], "\n"
+    return _Field(name, before, (reverse["word"] or "")[::-1])
+
+
+def _get_kind_in_context(field: _Field, kind: Kind | None, separator: re.Match[str], names: Names) -> Kind | None:
+    """Correct the kind of a name by the text before it, as in "API key: x", "page token: x" or "?key=x"."""
+    if word := field.previous_word:
+        phrase = f"{word}_{field.name}"
+        if kind in (None, Kind.POSSIBLE) and not names.is_secret(word) and names.is_secret(phrase):
+            return names.get_kind(phrase)
+        # Before "=", the word is more likely to be a verb, as in "cannot sync token=x".
+        if kind and "=" not in separator[0] and word.lower() in _BEFORE_PUBLIC_TOKEN:
+            kind = names.get_kind(phrase)
+    if kind is None and field.name in ("key", "code") and field.before.lower().endswith(_BEFORE_SECRET_KEY):
+        return Kind.POSSIBLE
     return kind
 
 
-def _find_value(text: str, name: str, kind: Kind, before: str, separator: re.Match[str]) -> Span | None:
-    """Return the offsets of the secret after a name, if there is one. `before` is the text before the name."""
+def _find_value(text: str, field: _Field, kind: Kind, separator: re.Match[str]) -> Span | None:
+    """Return the offsets of the secret after a name, if there is one. The separator tells which syntax to expect."""
+    if operator := separator["operator"]:
+        if operator.strip() == ":" and not separator["closing"]:
+            return _find_after_label(text, field, kind, separator)
+        return _find_in_assignment(text, field, kind, separator)
+
     start = separator.end()
-    if separator["operator"]:
-        return _find_assigned_value(text, name, kind, before, separator)
-    if separator["tag"] and _TAG_START.search(before):
-        element = _ELEMENT_TEXT.match(text, start)
-        return element.span() if element and is_secret_string(name, kind, element[0].strip()) else None
-    if separator["tag"]:  # The ">" was a later, unrelated one.
-        start = separator.start() + 1
-    is_option = name.startswith("-") and not name.startswith("--no-")
-    if separator["comma"] and not is_option and not _PAIR_START.search(before):
-        return None
+    if separator["tag"]:
+        if _TAG_START.search(field.before):
+            return _find_in_element(text, field.name, kind, start)
+        start = separator.start() + 1  # The ">" was a later, unrelated one.
+    is_option = field.name.startswith("-") and not field.name.startswith("--no-")
     if not is_option and not separator["comma"]:
-        return _find_in_prose(text, name, kind, start)
-    if text[start : start + 2].lstrip("'\"").startswith("-"):
-        return None
-    if not is_option and (not (pair := _PAIR_END.match(text, start)) or pair[1].strip("\\'\"") in COMMON_FIELDS):
-        return None
-    value = _VALUE.match(text, start)
-    if not value or (value["word"] and is_known_word(value["word"]) and _PROSE.match(text, value.end())):
-        return None
-    return value.span() if is_secret_string(name, kind, _unquote(value)) else None
+        return _find_in_prose(text, field.name, kind, start)
+    if is_option or _is_pair(text, field, start):
+        return _find_in_next_item(text, field.name, kind, start)
+    return None
 
 
-def _find_assigned_value(text: str, name: str, kind: Kind, before: str, separator: re.Match[str]) -> Span | None:
-    start, operator = separator.end(), separator["operator"]
-    line = text[start : start + _CONTEXT].partition("\n")[0]
-    is_label = operator.strip() == ":" and not separator["closing"]
-    if is_label and before.endswith("//"):
-        return None  # A host or a user in a URL
-    if is_label and (before.endswith("/") or (operator == ":" and before.endswith(":"))):
-        kind = Kind.POSSIBLE  # The end of a path, or a part of a key such as an ARN
-    if kind is Kind.POSSIBLE:
-        return _find_generated(text, name, start)
-    if operator == "= " and _NEXT_ASSIGNMENT.match(line):
-        return None
-    if _is_source_code(text, name, before, separator, line):
-        return None
-    if is_label and operator != ":" and _is_message(name, kind, before, line):
-        return _find_in_prose(text, name, Kind.TOKEN, start)
-    if is_label and operator != ":" and (error := _match_error(name, kind, before, line)):
-        return _find_in_prose(text, name, Kind.TOKEN, start + error.end()) if error[0].endswith(" ") else None
-    if (message := _FIRST_MESSAGE.match(line)) and " " in message[1] and is_diagnosis(message[1].strip("\\'\"")):
-        return None
-    return _match_secret_value(text, name, kind, before, start, is_label=is_label)
-
-
-def _match_secret_value(text: str, name: str, kind: Kind, before: str, start: int, *, is_label: bool) -> Span | None:
-    """Return the offsets of the value at `start`, which may have several words, or None if it is not a secret."""
-    value = _VALUE.match(text, start)
-    if not value or not is_secret_string(name, kind, _unquote(value)):
-        return None
-    if _TEMPLATE.fullmatch(value[0]) and not (kind is Kind.PASSWORD and "{" in value[0]):  # ODBC quotes with braces.
-        return None
-    if value["word"] and is_label and name.lower().endswith(("cookie", "authorization", "-signature")):
-        header = _HEADER_VALUE.match(text, start)
-        if not header:
-            return None
-        return start, max(header.end(), value.end())
-    # A password can contain spaces if it has a line of its own, or is part of a connection string.
-    has_own_line = not before.rpartition("\n")[2].strip() and (is_label or name.isupper())
-    if value["word"] and kind is Kind.PASSWORD and (has_own_line or before.endswith(";") or "phrase" in name.lower()):
-        words = _MORE_WORDS.match(text, value.end())
-        if words and " -" not in words[0] and words[0].split()[0] not in ("is", "was", "does", "must"):
-            return start, words.end()
-    return value.span()
-
-
-def _is_message(name: str, kind: Kind, before: str, line: str) -> bool:
-    """Return True if the line after "name: " is a message about the secret, as in "invalid token: expired"."""
-    word, _, rest = line.partition(" ")
-    word = word.rstrip(".,:;)]}'\"\r")
-    if _SCHEME_WORD.match(line) and not is_diagnosis(rest):
-        return all(is_known_word(word.strip(".,")) for word in rest.split()[:2])
-    if is_diagnosis(line) or word in ("YES", "NO", "str", "string", "bytes"):
-        return True
-    if _SENTENCE.match(line) and (kind is not Kind.PASSWORD or _FAILED_ACTION.search(before)):
-        return True
-    if kind is Kind.PASSWORD:
-        return name.lower() == "secret" and rest.startswith(("not found", "does not exist"))
-    if is_known_word(word) or (_NOT_A_TOKEN.fullmatch(word) and kind is Kind.TOKEN):
-        return True
-    return name.isalpha() and _ends_with_word(before) and is_plain_word(word) and not word.isdigit()
-
-
-def _match_error(name: str, kind: Kind, before: str, line: str) -> re.Match[str] | None:
-    """Match the start of another program's error after "name: ", as in "cannot refresh token: invalid_grant"."""
-    if name.lower().endswith("cookie"):
-        return None
-    if kind is Kind.PASSWORD:  # "Cannot read secret" is about a secret store, which has error codes of its own.
-        is_expected = name.lower() in ("secret", "secrets") and bool(_FAILED_ACTION.search(before))
-    else:
-        is_expected = bool(_FAILED_ACTION.search(before)) or (name.isalpha() and _ends_with_word(before))
-    match = _ERROR_CODE.match(line)
-    return match if match and is_error_code(match["code"], kind, is_expected=is_expected) else _ERROR_START.match(line)
-
-
-def _ends_with_word(before: str) -> bool:
-    return before[-2:-1].isalpha() and before.endswith(" ")
-
-
-def _is_source_code(text: str, name: str, before: str, separator: re.Match[str], line: str) -> bool:
-    """Return True if the value is an expression, such as `get_token(user)`, that contains no literal secret."""
+def _find_after_label(text: str, field: _Field, kind: Kind, separator: re.Match[str]) -> Span | None:
+    """Find the secret in `name: x`. Headers and YAML have that form, but so do error messages and URLs."""
     start = separator.end()
-    if _EXPRESSION.match(text[start - 1 : start + _CONTEXT], 1):
-        expression = line if separator["operator"].startswith(" ") else re.split(r"(?<=[\w)\]]), \w++=", line)[0]
-        return not re.search(r"""['"]|\d{4}""", _LITERAL_NAME.sub("", expression))
-    if not (variable := _VARIABLE.match(line)):
-        return False
-    is_indented = before.rpartition("\n")[2].startswith("  ")
-    if name == f"self.{variable[0]}" or (is_indented and line.startswith((f"{name})", f"{name}, "))):
-        return True
-    frame = text.rfind('", line ', max(start - 5 * _CONTEXT, 0), start)
-    return frame >= 0 and bool(_SOURCE_LINE.match(text[frame:start]))
+    has_space = separator["operator"] != ":"
+    if field.before.endswith("//"):
+        return None  # A host or a user in a URL
+    ends_path = field.before.endswith("/")
+    is_part_of_key = not has_space and field.before.endswith(":")  # Such as an ARN
+    if kind is Kind.POSSIBLE or ends_path or is_part_of_key:
+        return _find_generated(text, field.name, start)
+
+    line = _read_line(text, start)
+    if _is_source_code(text, field, separator, line):
+        return None
+    if has_space and _is_message(field, kind, line):
+        return _find_in_prose(text, field.name, Kind.TOKEN, start)
+    if has_space and (error := _match_error(field, kind, line)):
+        has_more_words = error[0].endswith(" ")
+        return _find_in_prose(text, field.name, Kind.TOKEN, start + error.end()) if has_more_words else None
+    if _is_list_of_errors(line):
+        return None
+    return _find_whole_value(text, field, kind, start, is_label=True)
+
+
+def _find_in_assignment(text: str, field: _Field, kind: Kind, separator: re.Match[str]) -> Span | None:
+    """Find the secret in `name=x` or `"name": x`."""
+    start = separator.end()
+    if kind is Kind.POSSIBLE:
+        return _find_generated(text, field.name, start)
+    line = _read_line(text, start)
+    if separator["operator"] == "= " and _NEXT_ASSIGNMENT.match(line):
+        return None  # The value is empty, as in "token= user=ann".
+    if _is_source_code(text, field, separator, line) or _is_list_of_errors(line):
+        return None
+    return _find_whole_value(text, field, kind, start, is_label=False)
 
 
 def _find_generated(text: str, name: str, start: int) -> Span | None:
     """Return the offsets of the value at `start` if it looks generated. Any other value is read only in part."""
     value = _VALUE.match(text, start, start + 2 * _CONTEXT)
-    if value and value.lastgroup and is_secret_string(name, Kind.POSSIBLE, _unquote(value)):
-        return (_VALUE.match(text, start) or value).span()
+    if value and _is_scalar(value) and is_secret_string(name, Kind.POSSIBLE, _unquote(value)):
+        whole_value = _VALUE.match(text, start) or value
+        return whole_value.span()
     return None
+
+
+def _read_line(text: str, start: int) -> str:
+    """Return the rest of a line, up to `_CONTEXT` characters."""
+    return text[start : start + _CONTEXT].partition("\n")[0]
+
+
+def _is_source_code(text: str, field: _Field, separator: re.Match[str], line: str) -> bool:
+    """Return True if the value is an expression, such as `get_token(user)`, that contains no literal secret."""
+    start = separator.end()
+    if _EXPRESSION.match(text[start - 1 : start + _CONTEXT], 1):
+        is_statement = separator["operator"].startswith(" ")
+        expression = line if is_statement else _NEXT_KEYWORD_ARGUMENT.split(line)[0]
+        return not _LITERAL.search(_LITERAL_NAME.sub("", expression))
+
+    variable = _VARIABLE.match(line)
+    if not variable:
+        return False
+    if field.name == f"self.{variable[0]}":  # self.token = token
+        return True
+    is_indented = field.before.rpartition("\n")[2].startswith("  ")
+    if is_indented and line.startswith((f"{field.name})", f"{field.name}, ")):  # connect(token=token)
+        return True
+    frame_start = text.rfind('", line ', max(start - 5 * _CONTEXT, 0), start)
+    return frame_start >= 0 and bool(_SOURCE_LINE.match(text[frame_start:start]))
+
+
+def _is_message(field: _Field, kind: Kind, line: str) -> bool:
+    """Return True if the line after "name: " is a message about the secret, as in "invalid token: expired"."""
+    first_word, _, rest = line.partition(" ")
+    first_word = first_word.rstrip(".,:;)]}'\"\r")
+    if _SCHEME_WORD.match(line) and not is_diagnosis(rest):
+        return all(is_known_word(word.strip(".,")) for word in rest.split()[:2])
+    if is_diagnosis(line) or first_word in ("YES", "NO", "str", "string", "bytes"):
+        return True
+
+    if kind is Kind.PASSWORD:  # It can consist of ordinary words, so these alone do not make a message.
+        if _SENTENCE.match(line) and _FAILED_ACTION.search(field.before):
+            return True
+        return field.name.lower() == "secret" and rest.startswith(("not found", "does not exist"))
+
+    if _SENTENCE.match(line) or is_known_word(first_word):
+        return True
+    if kind is Kind.TOKEN and _NOT_A_TOKEN.fullmatch(first_word):
+        return True
+    return _is_in_sentence(field) and is_plain_word(first_word) and not first_word.isdigit()
+
+
+def _match_error(field: _Field, kind: Kind, line: str) -> re.Match[str] | None:
+    """Match the start of another program's error after "name: ", as in "cannot refresh token: invalid_grant"."""
+    name = field.name.lower()
+    if name.endswith("cookie"):
+        return None
+    if kind is Kind.PASSWORD:  # "Cannot read secret" is about a secret store, which has error codes of its own.
+        is_expected = name in ("secret", "secrets") and bool(_FAILED_ACTION.search(field.before))
+    else:
+        is_expected = bool(_FAILED_ACTION.search(field.before)) or _is_in_sentence(field)
+    error = _ERROR_CODE.match(line)
+    if error and is_error_code(error["code"], kind, is_expected=is_expected):
+        return error
+    return _ERROR_START.match(line)
+
+
+def _is_in_sentence(field: _Field) -> bool:
+    """Return True if the name is an ordinary word that follows another, as in "bad token"."""
+    return field.name.isalpha() and field.before.endswith(" ") and field.before[-2:-1].isalpha()
+
+
+def _is_list_of_errors(line: str) -> bool:
+    """Return True for a field's validation errors, such as `["This field is required."]`."""
+    first = _FIRST_MESSAGE.match(line)
+    if not first:
+        return False
+    message = first["message"]
+    return " " in message and is_diagnosis(message.strip("\\'\""))
+
+
+def _find_whole_value(text: str, field: _Field, kind: Kind, start: int, *, is_label: bool) -> Span | None:
+    """Return the offsets of the value at `start`, which may have several words, or None if it is not a secret."""
+    value = _VALUE.match(text, start)
+    if not value or not is_secret_string(field.name, kind, _unquote(value)):
+        return None
+    is_odbc_password = kind is Kind.PASSWORD and "{" in value[0]  # ODBC quotes with braces.
+    if _TEMPLATE.fullmatch(value[0]) and not is_odbc_password:
+        return None
+    if not value["word"]:  # Its quotes, brackets or indentation show where it ends.
+        return value.span()
+    if is_label and field.name.lower().endswith(("cookie", "authorization", "-signature")):
+        header = _HEADER_VALUE.match(text, start)
+        return (start, max(header.end(), value.end())) if header else None
+    if kind is Kind.PASSWORD and (end := _find_end_of_passphrase(text, field, value.end(), is_label=is_label)):
+        return start, end
+    return value.span()
+
+
+def _find_end_of_passphrase(text: str, field: _Field, first_word_end: int, *, is_label: bool) -> int | None:
+    """Return the offset at which an unquoted password with spaces ends, or None if it has only one word."""
+    starts_line = not field.before.rpartition("\n")[2].strip()
+    has_own_line = starts_line and (is_label or field.name.isupper())
+    is_in_connection_string = field.before.endswith(";")
+    if not (has_own_line or is_in_connection_string or "phrase" in field.name.lower()):
+        return None
+    words = _MORE_WORDS.match(text, first_word_end)
+    if not words:
+        return None
+    has_option = " -" in words[0]
+    is_sentence = words[0].split()[0] in ("is", "was", "does", "must")
+    return None if has_option or is_sentence else words.end()
+
+
+def _find_in_element(text: str, name: str, kind: Kind, start: int) -> Span | None:
+    """Find the secret in `<name>x</name>`."""
+    element = _ELEMENT_TEXT.match(text, start)
+    if element and is_secret_string(name, kind, element[0].strip()):
+        return element.span()
+    return None
+
+
+def _is_pair(text: str, field: _Field, start: int) -> bool:
+    """Return True for a name and its value, as in `("password", "x")`, rather than a list of names."""
+    if not _PAIR_START.search(field.before):
+        return False
+    pair = _PAIR_END.match(text, start)
+    return pair is not None and pair["value"].strip("\\'\"") not in COMMON_FIELDS
+
+
+def _find_in_next_item(text: str, name: str, kind: Kind, start: int) -> Span | None:
+    """Find the secret in `--name x` or `("name", "x")`."""
+    if text[start : start + 2].lstrip("'\"").startswith("-"):
+        return None  # The next option
+    value = _VALUE.match(text, start)
+    if not value:
+        return None
+    if value["word"] and is_known_word(value["word"]) and _PROSE.match(text, value.end()):
+        return None  # A message about the option, as in "--password is required"
+    return value.span() if is_secret_string(name, kind, _unquote(value)) else None
 
 
 def _find_in_prose(text: str, name: str, kind: Kind, start: int) -> Span | None:
     """Find a secret that only spaces and a few words separate from its name, as in "the API key x is invalid"."""
-    words = _WORDS_BEFORE_VALUE.match(text, start)
-    start = words.end() if words else start
-    value = _VALUE.match(text, start, start + 2 * _CONTEXT)
-    if kind is Kind.POSSIBLE or not value or not value.lastgroup or is_empty(content := _unquote(value).rstrip(".:")):
+    if kind is Kind.POSSIBLE:
         return None
+    if words := _WORDS_BEFORE_VALUE.match(text, start):
+        start = words.end()
+    value = _VALUE.match(text, start, start + 2 * _CONTEXT)
+    if value and _is_scalar(value) and _is_secret_in_prose(name, kind, value):
+        whole_value = _VALUE.match(text, start) or value
+        return whole_value.span()
+    return None
+
+
+def _is_secret_in_prose(name: str, kind: Kind, value: re.Match[str]) -> bool:
+    """Return True if a match of `_VALUE` looks like a secret, rather than the next word of the sentence."""
+    content = _unquote(value).rstrip(".:")
+    if is_empty(content):
+        return False
+    if looks_generated(content):
+        return True
     # `secret "x"` usually names a stored secret, whereas `PASSWORD 'x'` is the password.
     is_password = kind is Kind.PASSWORD and name.lower() not in ("secret", "secrets", "pass")
-    is_found = (
-        looks_generated(content)
-        or (is_password and (_QUOTED_PASSWORD.match(value[0]) or name in ("requirepass", "masterauth")))
-        or ((is_password or name == "AUTH") and _LIKE_PASSWORD.match(content))
-        or (kind is Kind.CODE and content.isdigit() and len(content) >= 3)
-        or (name.lower() in ("credentials", "creds") and _USER_AND_PASSWORD.fullmatch(content))
-    )
-    return (_VALUE.match(text, start) or value).span() if is_found else None
+    if is_password and (_QUOTED_PASSWORD.match(value[0]) or name in ("requirepass", "masterauth")):
+        return True
+    if (is_password or name == "AUTH") and _LIKE_PASSWORD.match(content):
+        return True
+    if kind is Kind.CODE and content.isdigit() and len(content) >= 3:
+        return True
+    return name.lower() in ("credentials", "creds") and bool(_USER_AND_PASSWORD.fullmatch(content))
 
 
 def _find_in_objects(text: str, names: Names) -> Iterator[Span]:
     """Find the value in objects such as `{"name": "password", "value": "x"}` written as JSON, YAML, XML or repr()."""
+    position = 0
+    for offset in _find_value_fields(text, names):
+        if offset >= position and (value := _VALUE.match(text, offset)):
+            position = value.end()
+            if not is_empty(_unquote(value)):
+                yield value.span()
+
+
+def _find_value_fields(text: str, names: Names) -> Iterator[int]:
+    """Yield the offset at which each value starts, in the objects whose name field has a secret name."""
     offsets: list[int] = []  # The values seen in the current object; its name may come after them.
-    name, position = "", 0
+    has_secret_name = False
     for match in _NAME_OR_VALUE_FIELD.finditer(text):
         if match["object_boundary"]:
-            offsets, name = [], ""
+            offsets, has_secret_name = [], False
         elif not match["name"]:
             offsets.append(match.end())
         elif names.is_secret(match["name"]):
-            name = match["name"]
-        if name:
-            for offset in offsets:
-                if offset >= position and (value := _VALUE.match(text, offset)):
-                    position = value.end()
-                    if not is_empty(_unquote(value)):
-                        yield value.span()
+            has_secret_name = True
+        if has_secret_name:
+            yield from offsets
             offsets = []
 
 
@@ -374,7 +494,15 @@ def _find_in_columns(text: str, lowercase: str, names: Names) -> Iterator[Span]:
                 yield match.span("values")
 
 
+def _is_scalar(value: re.Match[str]) -> bool:
+    """Return True if a match of `_VALUE` is a string or a word. No other form has a named group."""
+    return value.lastgroup is not None
+
+
 def _unquote(value: re.Match[str]) -> str:
     """Return a match of `_VALUE` without its quotes, if it is nothing but a string."""
     string = value["string"]
-    return string.lstrip("\\")[1:].rstrip("'\"").rstrip("\\") if string and value[0].endswith(string) else value[0]
+    if not string or not value[0].endswith(string):
+        return value[0]
+    without_opening_quote = string.lstrip("\\")[1:]
+    return without_opening_quote.rstrip("'\"").rstrip("\\")
