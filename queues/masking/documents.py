@@ -239,6 +239,12 @@ class _Walker:
             elif isinstance(value, str) and not isinstance(value, Gap):
                 self.secret_arguments.setdefault(id(part), (part, set()))[1].add(index)
 
+    def mark_workflow_step(self, pairs: Sequence[tuple[Any, Any]]) -> None:
+        """If an object is a step of an unregistered task's workflow, mark its unnamed positional strings."""
+        if task := dict(pairs).get("task"):
+            parameters = self.linked_parameters.get(task, [""])[0] if isinstance(task, str) else ""
+            self.mark_unnamed(pairs, parameters)
+
     def mark_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
         """If an object is the Celery signature of a task whose parameters are known, find its secret arguments."""
         members = dict(pairs)
@@ -285,24 +291,15 @@ class _Walker:
         ]
 
     def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, secrets: Set[Any]) -> dict[Any, Any]:
-        if self.masks_unnamed and depth > 1 and (task := dict(pairs).get("task")):  # A step of the task's workflow.
-            self.mark_unnamed(pairs, self.linked_parameters.get(task, [""])[0] if isinstance(task, str) else "")
+        if self.masks_unnamed and depth > 1:
+            self.mark_workflow_step(pairs)
         if self.linked_parameters:
             self.mark_signature(pairs)
         siblings = pairs
-        if self.only is not None and not self.escape_level:
-            pairs = [pair for pair in pairs if pair[0] in self.only or len(pair[0]) > _MAX_NAME_LENGTH]
-            self.masked_keys |= {key: self.visit(key, depth) for key, _ in pairs if key not in self.masked_keys}
-            keys = [self.masked_keys[key] for key, _ in pairs]
-        else:
-            keys = [self.visit(key, depth) for key, _ in pairs]
+        pairs, keys = self.visit_keys(siblings, depth)
         # The rules do not get a key that is too long to examine. Its value is masked instead.
         unread = {pair[0] for key, pair in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
-        items = [(key, _unwrap(value)) for key, value in siblings if key not in unread]
-        # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
-        if unread or any(key == "…" and value is not Gap.INVALID for key, value in siblings):
-            items += _UNREAD_SIBLINGS.items()
-        secret_keys = find_secret_keys(items) | _find_opaque_keys(items) | unread | secrets
+        secret_keys = _find_secret_members(siblings, unread) | secrets
 
         result: dict[Any, Any] = {}
         repeats: Counter[Any] = Counter()
@@ -317,6 +314,14 @@ class _Walker:
             if original_key in _REPR_HEADERS and original_key in secret_keys:
                 self.secrets.pop()  # The payload tells which of these arguments are secret.
         return result
+
+    def visit_keys(self, pairs: Sequence[tuple[Any, Any]], depth: int) -> tuple[Sequence[tuple[Any, Any]], list[Any]]:
+        """Return the members of an object that `only` selects, and their masked keys."""
+        if self.only is None or self.escape_level:
+            return pairs, [self.visit(key, depth) for key, _ in pairs]
+        selected = [(key, value) for key, value in pairs if key in self.only or len(key) > _MAX_NAME_LENGTH]
+        self.masked_keys |= {key: self.visit(key, depth) for key, _ in selected if key not in self.masked_keys}
+        return selected, [self.masked_keys[key] for key, _ in selected]
 
     def visit_scalar(self, value: Any, depth: int) -> Any:
         text = value.text if isinstance(value, RawJSON) else str(value)
@@ -386,6 +391,15 @@ def _unwrap(value: Any) -> Any:
         case {"$bytes": str(text)} | {"__type__": "bytes", "__value__": str(text)} if len(value) <= 2:
             return text
     return value
+
+
+def _find_secret_members(pairs: Sequence[tuple[Any, Any]], unread: Set[Any]) -> set[Any]:
+    """Return the keys of an object whose values must be masked. They include the `unread` keys."""
+    items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
+    # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
+    if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
+        items += _UNREAD_SIBLINGS.items()
+    return find_secret_keys(items) | _find_opaque_keys(items) | unread
 
 
 def _find_opaque_keys(items: Sequence[tuple[Any, Any]]) -> set[Any]:

@@ -244,14 +244,23 @@ def find_by_syntax(text: str, lowercase: str) -> Iterator[Span]:
         if trigger in lowercase:
             yield from (match.span("secret") for match in pattern.finditer(text) if not is_empty(match["secret"]))
     if "bearer" in lowercase:
-        for match in _BEARER.finditer(text):
-            word = match["secret"].rstrip(".:")
-            is_prose = match["prose"] or match["scheme"].islower() or is_known_word(word)
-            if not (is_prose and is_plain_word(word)):
-                yield match.span("secret")
+        yield from _find_bearer_tokens(text)
     if "basic" in lowercase:
-        for match in _BASIC.finditer(text):
-            encoded = match["secret"][:400]
-            decoded = b64decode(encoded[: len(encoded) // 4 * 4]).decode(errors="replace")
-            if ":" in decoded and decoded.isprintable() and "\ufffd" not in decoded[:-1]:
-                yield match.start("secret"), match.end()
+        yield from _find_basic_credentials(text)
+
+
+def _find_bearer_tokens(text: str) -> Iterator[Span]:
+    for match in _BEARER.finditer(text):
+        word = match["secret"].rstrip(".:")
+        is_prose = match["prose"] or match["scheme"].islower() or is_known_word(word)
+        if not (is_prose and is_plain_word(word)):
+            yield match.span("secret")
+
+
+def _find_basic_credentials(text: str) -> Iterator[Span]:
+    """Yield the offsets of each word after "Basic" that is `user:password` in Base64."""
+    for match in _BASIC.finditer(text):
+        encoded = match["secret"][:400]
+        decoded = b64decode(encoded[: len(encoded) // 4 * 4]).decode(errors="replace")
+        if ":" in decoded and decoded.isprintable() and "\ufffd" not in decoded[:-1]:
+            yield match.start("secret"), match.end()

@@ -147,18 +147,19 @@ class Names:
         words = split_name(name)
         if self._exempt and {tuple(words), tuple(split_name(name.rpartition(".")[2]))} & self._exempt:
             return None
-        words = words[-12:]
-        result, rest = None, list[str]()
+        return self._search_words(words[-12:])
+
+    def _search_words(self, words: list[str]) -> Kind | None:
+        """Look for a key at the end of a name's words, then drop the last word and look again."""
+        result: Kind | None = None
+        rest: list[str] = []
         while words:
             key, before = self._match_end(words)
-            if key and not ({"".join(before[-1:]), "".join(before[-2:])} & _QUALIFIERS.get(key, set())):
-                kind = self._kinds[key]
-                is_flag = bool(before) and before[0] in _FLAG_PREFIXES and key not in self._extra
-                if kind is not Kind.POSSIBLE and not is_flag and (_VARIANTS.issuperset(rest) or rest[0] == "for"):
-                    return kind
-                # A bare `key` is usually that of a cache, a file or a Kafka record.
-                if (kind is not Kind.POSSIBLE or _VARIANTS.issuperset(rest)) and (before or key != "key"):
-                    result = Kind.POSSIBLE
+            kind = self._classify_key(key, before, rest) if key else None
+            if kind is Kind.POSSIBLE:
+                result = kind  # An earlier word may still make the name secret.
+            elif kind:
+                return kind
             word = words.pop()
             word = word if word in _VARIANTS else word.rstrip("0123456789")
             if word in _FACTS:
@@ -166,6 +167,21 @@ class Names:
             if word:
                 rest.insert(0, word)
         return result
+
+    def _classify_key(self, key: str, before: list[str], rest: list[str]) -> Kind | None:
+        """Return the kind of a key, given the words of the name before and after it."""
+        if {"".join(before[-1:]), "".join(before[-2:])} & _QUALIFIERS.get(key, set()):
+            return None
+        kind = self._kinds[key]
+        ends_name = _VARIANTS.issuperset(rest)
+        if kind is not Kind.POSSIBLE:
+            is_flag = bool(before) and before[0] in _FLAG_PREFIXES and key not in self._extra
+            if not is_flag and (ends_name or rest[0] == "for"):
+                return kind
+        elif not ends_name:
+            return None
+        # A bare `key` is usually that of a cache, a file or a Kafka record.
+        return Kind.POSSIBLE if before or key != "key" else None
 
     def _match_end(self, words: list[str]) -> tuple[str, list[str]]:
         """Return the longest key with which the words end, or "", and the words before it."""
