@@ -12,8 +12,8 @@ letters written by other languages. A stored fingerprint has one of these versio
 
 import json
 import re
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 
@@ -100,12 +100,7 @@ def compute_fingerprint(
         hide: Hides the payload's secrets in a text. It is called only for a text on which the value depends.
     """
     text = clean_error_text(error_text or "")
-
-    if custom_key is not None and not isinstance(custom_key, str):
-        custom_key = json.dumps(custom_key, ensure_ascii=False)  # The text that PostgreSQL's ->> operator returns.
-    if custom_key and custom_key.startswith(_BROKER_KEYS) and not python.HEADER.search(text):
-        custom_key += f"\n{message_type}"
-    custom_value = _hash(f"custom:{mask_text(hide(custom_key))}") if custom_key else None
+    custom_value = _hash_custom_key(custom_key, text, message_type, hide)
 
     if not text.strip():
         value = custom_value or _hash(f"cause:{cause}:{reason}:{mask_text(message_type)}")
@@ -117,48 +112,91 @@ def compute_fingerprint(
             default_pattern="no reason recorded" if error_text is None else "an empty reason",
         )
 
+    text, chain = _parse_chain(text, hide)
+    location = next((frame for exception in chain for frame in exception.frames), "")
+    codes = [find_codes(exception, hide) for exception in chain]
+    site_parts = _list_site_parts(chain, codes, hide)
+    if not location:
+        message_pattern = normalize_message(remove_identifier(chain[0]).message)
+        site_parts += [message_pattern.key, mask_source(message_type)]
+    invalid_fields = [find_invalid_field(exception, hide) for exception in chain]
+    value_parts = site_parts + _list_line_parts(chain, invalid_fields)
+
+    # The description is of one exception, which need not be the first in the chain.
+    shown, shown_codes = chain[0], codes[0]
+    if not python.starts_with_summary(text) and (headline := find_headline(text)) != shown:
+        shown, shown_codes = headline, find_codes(headline, hide)
+    code = _choose_code(shown, shown_codes)
+    title = _build_title(shown, code, shown_codes, invalid_fields[0]) or _describe_cause(cause, reason)
+    return Fingerprint(
+        value=custom_value or _hash("\n".join(value_parts)),
+        site=custom_value or _hash("\n".join(site_parts)),
+        version=VERSION,
+        title=title[:MAX_TITLE_LENGTH],
+        message=shown.message,
+        location=location[:MAX_LOCATION_LENGTH],
+        error_class=mask_source(shown.type)[:MAX_ERROR_NAME_LENGTH],
+        error_code=mask_source(hide(code)).strip()[:MAX_ERROR_NAME_LENGTH] if code else "",
+    )
+
+
+def _hash_custom_key(custom_key: object, text: str, message_type: str, hide: Callable[[str], str]) -> str | None:
+    """Return the fingerprint that a `CUSTOM_KEY` determines, or None if there is no key."""
+    if custom_key is None:
+        return None
+    # This is the text that PostgreSQL's ->> operator returns.
+    key = custom_key if isinstance(custom_key, str) else json.dumps(custom_key, ensure_ascii=False)
+    if not key:
+        return None
+    if key.startswith(_BROKER_KEYS) and not python.HEADER.search(text):
+        key += f"\n{message_type}"
+    return _hash(f"custom:{mask_text(hide(key))}")
+
+
+def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, list[ParsedException]]:
+    """Return an error text, masked if it has no application frame, and the exceptions in it."""
     # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
     # stack trace would slow down every move, so it is done only if the message counts.
     chain = parse_error_text(text)
     if not any(exception.frames for exception in chain) and (masked := mask_text(hide(text))) != text:
         text, chain = masked, parse_error_text(masked)
-    chain = python.remove_retry_wrappers(chain)
-    primary = chain[0]
-    location = next((frame for exception in chain for frame in exception.frames), "")
-    codes = [find_codes(exception, hide) for exception in chain]
+    return text, python.remove_retry_wrappers(chain)
+
+
+def _list_site_parts(
+    chain: Sequence[ParsedException], codes: Sequence[Sequence[str]], hide: Callable[[str], str]
+) -> list[str]:
+    """Return the texts to hash for the types, frames and `codes` of the exceptions in a chain."""
     # Sorted sets, because the members of an exception group vary in order and number. A code counts once, whether the
     # client has stored it or a message has it.
     signatures = [f"{_get_signature(exception)} {find_phrase(exception, hide)}" for exception in chain]
-    parts = [signatures[0], *sorted(set(signatures))]
-    parts += sorted({code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes})
-    if not location:
-        parts += normalize_message(remove_identifier(primary).message).key, mask_source(message_type)
-    sources = {exception.source for exception in chain if not _INTERRUPTION.search(exception.type)}
-    statements = sorted({normalize_statement(source) for source in sources if source})
-    fields = [find_invalid_field(exception, hide) for exception in chain]
-    statements += sorted({f"field {field}" for field in fields if field})
+    distinct_codes = {code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes}
+    return [signatures[0], *sorted(set(signatures)), *sorted(distinct_codes)]
 
-    shown_codes = codes[0]
-    if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
-        primary, shown_codes = headline, find_codes(headline, hide)
-    primary = replace(primary, code=remove_identifier(primary).code)
-    suffix = f" ({fields[0]})" if primary.type and fields[0] else ""
-    title = primary.type.rpartition(".")[2]
-    code = (primary.code or shown_codes[0]) if shown_codes else ""
-    if title and code and shown_codes[0] != title:
+
+def _list_line_parts(chain: Sequence[ParsedException], invalid_fields: Sequence[str]) -> list[str]:
+    """Return the texts to hash for the failing lines and the invalid fields, which `Fingerprint.site` leaves out."""
+    sources = {exception.source for exception in chain if not _INTERRUPTION.search(exception.type)}
+    statements = {normalize_statement(source) for source in sources if source}
+    fields = {f"field {field}" for field in invalid_fields if field}
+    return [*sorted(statements), *sorted(fields)]
+
+
+def _choose_code(exception: ParsedException, codes: Sequence[str]) -> str:
+    """Return the code to show for an exception that has these `codes`, or "". A stored code is preferred."""
+    if not codes:
+        return ""
+    return remove_identifier(exception).code or codes[0]
+
+
+def _build_title(exception: ParsedException, code: str, codes: Sequence[str], invalid_field: str) -> str:
+    """Return "Type [code] (field)", or else the pattern of the message, which may be empty."""
+    title = exception.type.rpartition(".")[2]
+    if title and code and codes[0] != title:
         title += f" [{code}]"
-    return Fingerprint(
-        value=custom_value or _hash("\n".join([*parts, *statements])),
-        site=custom_value or _hash("\n".join(parts)),
-        version=VERSION,
-        title=(title + suffix or normalize_message(primary.message).text or _describe_cause(cause, reason))[
-            :MAX_TITLE_LENGTH
-        ],
-        message=primary.message,
-        location=location[:MAX_LOCATION_LENGTH],
-        error_class=mask_source(primary.type)[:MAX_ERROR_NAME_LENGTH],
-        error_code=mask_source(hide(code)).strip()[:MAX_ERROR_NAME_LENGTH] if code else "",
-    )
+    if exception.type and invalid_field:
+        title += f" ({invalid_field})"
+    return title or normalize_message(exception.message).text
 
 
 def cause_fingerprint(cause: str, reason: int) -> str:

@@ -82,6 +82,14 @@ class ChainedException:
         return all(part.kind in (*_HEADING_KINDS, PartKind.REPEATED) for part in self.parts)
 
 
+@dataclass
+class _Block:
+    """A frame with its source lines, or any other single line."""
+
+    kind: PartKind
+    lines: list[str]
+
+
 def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[ChainedException]:
     """Split an error text into its chained exceptions, outermost first.
 
@@ -149,18 +157,17 @@ def _parse_separator(line: str) -> Relation | None:
 def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[str]) -> list[TracebackPart]:
     """Split the lines of one exception into its headings, frames and message."""
     blocks = _classify_lines(lines, in_app_paths)
-    frame_indexes = [index for index, (kind, _) in enumerate(blocks) if kind in _FRAME_KINDS]
-    if frame_indexes and all(kind is not PartKind.IN_APP for kind, _ in blocks):
-        # Without any application frame, show the frame that raised.
-        blocks[frame_indexes[-1]] = (PartKind.IN_APP, blocks[frame_indexes[-1]][1])
-    message_start = max((index + 1 for index, (kind, _) in enumerate(blocks) if kind is not PartKind.TEXT), default=0)
+    frames = [block for block in blocks if block.kind in _FRAME_KINDS]
+    if frames and all(frame.kind is not PartKind.IN_APP for frame in frames):
+        frames[-1].kind = PartKind.IN_APP  # Without any application frame, show the frame that raised.
+    message_start = max((index + 1 for index, block in enumerate(blocks) if block.kind is not PartKind.TEXT), default=0)
 
     parts = []
-    for kind, run in groupby(blocks[:message_start], key=lambda block: block[0]):
-        texts = ["\n".join(block_lines) for _, block_lines in run]
+    for kind, run in groupby(blocks[:message_start], key=lambda block: block.kind):
+        texts = ["\n".join(block.lines) for block in run]
         parts.append(TracebackPart(kind=kind, text="\n".join(texts), frames=len(texts) if kind in _FRAME_KINDS else 0))
 
-    message_lines = [line for _, block_lines in blocks[message_start:] for line in block_lines]
+    message_lines = [line for block in blocks[message_start:] for line in block.lines]
     message = "\n".join(message_lines)
     if summary and message.strip() == summary:
         parts.append(TracebackPart(kind=PartKind.REPEATED, text=message))
@@ -172,24 +179,29 @@ def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[
     return [part for part in parts if part.text or part.kind is not PartKind.TEXT]
 
 
-def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[tuple[PartKind, list[str]]]:
+def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[_Block]:
     """Return one block per frame, including its source lines, and one per other line."""
-    blocks: list[tuple[PartKind, list[str]]] = []
+    blocks: list[_Block] = []
     has_margin = any(map(_GROUP_MARGIN.match, lines[:3]))  # Otherwise, "+" and "|" are operators.
     for line in lines:
         content = _GROUP_MARGIN.sub("", line) if has_margin else line
         if frame := _FRAME.match(content):
             in_app = _is_in_app(frame["file"], in_app_paths)
-            blocks.append((PartKind.IN_APP if in_app else PartKind.LIBRARY, [line]))
-        elif (
-            blocks and blocks[-1][0] in _FRAME_KINDS and (content.startswith("    ") or _REPEATED_FRAME.match(content))
-        ):
-            blocks[-1][1].append(line)
+            blocks.append(_Block(PartKind.IN_APP if in_app else PartKind.LIBRARY, [line]))
+        elif blocks and _continues_frame(blocks[-1], content):
+            blocks[-1].lines.append(line)
         elif _HEADER.match(content):
-            blocks.append((PartKind.HEADER, [line]))
+            blocks.append(_Block(PartKind.HEADER, [line]))
+        elif _parse_separator(line):
+            blocks.append(_Block(PartKind.SEPARATOR, [line]))
         else:
-            blocks.append((PartKind.SEPARATOR if _parse_separator(line) else PartKind.TEXT, [line]))
+            blocks.append(_Block(PartKind.TEXT, [line]))
     return blocks
+
+
+def _continues_frame(block: _Block, content: str) -> bool:
+    """Return True if the block is a frame, and the next line is its source or says how often it was repeated."""
+    return block.kind in _FRAME_KINDS and (content.startswith("    ") or bool(_REPEATED_FRAME.match(content)))
 
 
 def _split_java(lines: Sequence[str]) -> list[ChainedException]:
@@ -203,18 +215,24 @@ def _split_java(lines: Sequence[str]) -> list[ChainedException]:
 
     chain: list[ChainedException] = []
     for section in sections:
-        start = next((index for index, line in enumerate(section) if java.FRAME.match(line)), len(section))
-        frames = section[start:]
-        kinds = list(map(_classify_java_line, frames))
-        if kinds and section is sections[-1] and PartKind.IN_APP not in kinds:
-            kinds[0] = PartKind.IN_APP  # Without any application frame, show the frame that threw the root cause.
-        parts = _split_message(section[:start])
-        for kind, run in groupby(zip(kinds, frames, strict=True), key=itemgetter(0)):
-            texts = [line for _, line in run]
-            count = sum(1 for line in texts if java.FRAME.match(line))
-            parts.append(TracebackPart(kind=kind if count else PartKind.TEXT, text="\n".join(texts), frames=count))
+        parts = _split_java_exception(section, is_root_cause=section is sections[-1])
         chain.append(ChainedException(relation=Relation.INNER if chain else Relation.NONE, parts=parts))
     return chain
+
+
+def _split_java_exception(lines: Sequence[str], *, is_root_cause: bool) -> list[TracebackPart]:
+    """Split the lines of one Java exception into its message and frames."""
+    start = next((index for index, line in enumerate(lines) if java.FRAME.match(line)), len(lines))
+    frames = lines[start:]
+    kinds = list(map(_classify_java_line, frames))
+    if kinds and is_root_cause and PartKind.IN_APP not in kinds:
+        kinds[0] = PartKind.IN_APP  # Without any application frame, show the frame that threw the root cause.
+    parts = _split_message(lines[:start])
+    for kind, run in groupby(zip(kinds, frames, strict=True), key=itemgetter(0)):
+        texts = [line for _, line in run]
+        count = sum(1 for line in texts if java.FRAME.match(line))
+        parts.append(TracebackPart(kind=kind if count else PartKind.TEXT, text="\n".join(texts), frames=count))
+    return parts
 
 
 def _classify_java_line(line: str) -> PartKind:
