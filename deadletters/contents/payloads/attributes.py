@@ -50,17 +50,27 @@ def _flatten(field: str, value: object) -> Iterator[str]:
     if not field.endswith("[]"):
         yield field
     if isinstance(value, dict):
-        for key, item in value.items():
-            if key and key == key.strip() and key.isprintable() and "=" not in key and MASK not in key:
-                yield from _flatten(f"{field}.{key}", item)
+        for key in filter(_is_usable_key, value):
+            yield from _flatten(f"{field}.{key}", value[key])
     elif isinstance(value, list) and value:
         for item in value:
             yield from _flatten(f"{field}[]", item)
     else:
-        # Quotes keep an empty string, surrounding whitespace and control characters visible.
-        if isinstance(value, str):
-            text = value if value and value == value.strip() and value.isprintable() else json.dumps(value)
-        else:
-            text = dump_json(value)
+        text = _format_value(value)
         if MASK not in str(value) and len(field) + len(text) < MAX_ATTRIBUTE_LENGTH:
             yield f"{field}={text}"
+
+
+def _is_usable_key(key: str) -> bool:
+    return _is_readable(key) and "=" not in key and MASK not in key
+
+
+def _format_value(value: object) -> str:
+    if not isinstance(value, str):
+        return dump_json(value)
+    return value if _is_readable(value) else json.dumps(value)
+
+
+def _is_readable(text: str) -> bool:
+    """Return False for a text that needs quotes: it is empty, or has surrounding whitespace or control characters."""
+    return bool(text) and text == text.strip() and text.isprintable()

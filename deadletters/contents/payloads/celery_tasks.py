@@ -44,12 +44,9 @@ def is_allowed_edit(
             return False
     # Celery reads a task's name and id from the headers (protocol 2), the body (protocol 1) or a mixture.
     fields = [{**body, **headers} if isinstance(body, dict) else headers for body in (old, new)]
-    if not is_for_celery and not any("task" in names and "id" in names for names in fields):
-        return True
-    # A body without arguments is rarely a task. If it is one, its other keys cannot make a worker run other code.
-    if not is_for_celery and "task" not in headers and isinstance(old, dict) and isinstance(new, dict):
-        has_task_keys = any(key in body for body in (old, new) for key in ("args", "kwargs", *_CANVAS_KEYS))
-        if not has_task_keys and "id" in old and old.get("task") == new.get("task"):
+    if not is_for_celery:
+        has_name_and_id = any("task" in names and "id" in names for names in fields)
+        if not has_name_and_id or _is_harmless_body(old, new, headers):
             return True
     # The worker would decompress or unpickle the edited bytes.
     if content_type not in (None, "application/json") or headers.get("compression"):
@@ -85,6 +82,17 @@ def _is_envelope(body: Any) -> bool:
     if "headers" in keys and isinstance(body["headers"], dict) and "task" in body["headers"]:
         return True  # kombu's SQS transport adds the missing keys.
     return {"body", "properties"} <= keys and not keys.isdisjoint({"content-type", "headers"})
+
+
+def _is_harmless_body(old: Any, new: Any, headers: Mapping[str, Any]) -> bool:
+    """Return True if a body that names a task keeps that name, and has neither arguments nor a workflow.
+
+    Such a body is rarely a task. If it is one, its other keys cannot make a worker run other code.
+    """
+    if "task" in headers or not isinstance(old, dict) or not isinstance(new, dict):
+        return False
+    has_task_keys = any(key in body for body in (old, new) for key in ("args", "kwargs", *_CANVAS_KEYS))
+    return not has_task_keys and "id" in old and old.get("task") == new.get("task")
 
 
 def _get_fixed_parts(body: Any) -> str | None:

@@ -241,10 +241,7 @@ def read_msgpack(data: bytes) -> object:
         nonlocal remaining
         marker = data[unpacker.tell()]
         if marker not in _MSGPACK_ARRAYS and marker not in _MSGPACK_MAPS:
-            value = unpacker.unpack()
-            with suppress(OverflowError, ValueError):
-                return value.to_datetime() if isinstance(value, msgpack.Timestamp) else value
-            return value
+            return _convert_timestamp(unpacker.unpack())
         length = unpacker.read_array_header() if marker in _MSGPACK_ARRAYS else unpacker.read_map_header()
         remaining -= length
         if remaining < 0 or depth == LIMITS.depth:
@@ -259,6 +256,14 @@ def read_msgpack(data: bytes) -> object:
         if unpacker.tell() == len(data) and isinstance(value, dict | list):
             return value
     raise PayloadUnreadable("The body is not a valid MessagePack map or array.")
+
+
+def _convert_timestamp(value: object) -> object:
+    """Return a MessagePack timestamp as a datetime, if it is in range. Any other value is unchanged."""
+    if isinstance(value, msgpack.Timestamp):
+        with suppress(OverflowError, ValueError):
+            return value.to_datetime()
+    return value
 
 
 def _run_decoder(path: str, body: EncodedBody) -> object:

@@ -187,14 +187,8 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
         if number is None:
             return None
         uses[number] += 1
-        if number not in secrets:
-            raise _refuse("unknown_mask", path)
-        if secrets[number].placeholder != value:
-            raise _refuse("edited_mask", path)
-        if is_key != (secrets[number].owner is not None):
-            raise _refuse("moved_mask", path)
-        if uses[number] > MAX_COPIES:
-            raise _refuse("copied_mask", path)
+        if code := _find_mask_error(value, secrets.get(number), uses=uses[number], is_key=is_key):
+            raise _refuse(code, path)
         return secrets[number]
 
     def visit(value: Any, path: tuple[str, ...]) -> Any:
@@ -211,6 +205,20 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
         return getattr(secret, attribute) if secret else value
 
     return visit(document, ("$",))
+
+
+def _find_mask_error(text: str, secret: Secret | None, *, uses: int, is_key: bool) -> str | None:
+    """Return the code of the error if a text with a mask may not stand for its secret, or None if it may."""
+    if secret is None:
+        return "unknown_mask"
+    if secret.placeholder != text:
+        return "edited_mask"
+    was_key = secret.owner is not None
+    if is_key != was_key:
+        return "moved_mask"
+    if uses > MAX_COPIES:
+        return "copied_mask"
+    return None
 
 
 def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[str, ...]) -> None:
@@ -232,20 +240,25 @@ def _find_shown(
         return
     if isinstance(value, list):
         is_object = isinstance(value, JSONObject)
-        children: Iterable[Any]
-        if isinstance(shown, dict):
-            children = shown.values()
-        elif isinstance(shown, list):
-            children = shown
-        else:
-            children = repeat(None)
-        for index, (member, shown_child) in enumerate(zip(value, children, strict=False)):
-            child, step = (member[1], (".", member[0])) if is_object else (member, (f"[{index}]",))
-            yield from _find_shown(child, shown_child, secrets, path + step)
+        for index, (member, shown_child) in enumerate(zip(value, _get_children(shown), strict=False)):
+            if is_object:
+                key, child = member
+                yield from _find_shown(child, shown_child, secrets, (*path, ".", key))
+            else:
+                yield from _find_shown(member, shown_child, secrets, (*path, f"[{index}]"))
     elif (number := _get_number(value)) is not None:
         before = secrets[number].shown
         if _is_masked_by_position(before) or shown != before:
             yield number, path
+
+
+def _get_children(shown: Any) -> Iterable[Any]:
+    """Return what the walker shows for each member of an object or array. If it shows no members, each is None."""
+    if isinstance(shown, dict):
+        return shown.values()
+    if isinstance(shown, list):
+        return shown
+    return repeat(None)
 
 
 def _get_number(value: Any) -> int | None:

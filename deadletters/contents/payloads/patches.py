@@ -202,12 +202,17 @@ def _locate_arguments(document: Any, number: int, operation: dict[str, Any], par
                 keyword = JsonPointer.from_parts(["kwargs" if isinstance(document, dict) else "1", name]).path
                 pointer = next((argument.pointer for argument in arguments if argument.name == name), keyword)
                 if pointer != keyword and not rest:
-                    # Inserting or removing a positional argument would give the later ones other names.
-                    if operation["op"] in ("remove", "move") or (operation["op"], member) == ("copy", "path"):
-                        raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number)
-                    operation["op"] = "replace" if operation["op"] == "add" else operation["op"]
+                    operation["op"] = _adapt_to_positional(operation["op"], member, number)
                 operation[member] = pointer + JsonPointer.from_parts(rest).path
     return operation
+
+
+def _adapt_to_positional(name: str, member: str, number: int) -> str:
+    """Return the operation to use instead of `name`, whose `member` points to a whole positional argument."""
+    # Inserting or removing a positional argument would give the later ones other names.
+    if name in ("remove", "move") or (name == "copy" and member == "path"):
+        raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number)
+    return "replace" if name == "add" else name
 
 
 def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> Any:
