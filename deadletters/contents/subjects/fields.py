@@ -104,10 +104,14 @@ def _walk(value: Any, expression: str) -> Iterator[tuple[str, Any]]:
     if isinstance(value, dict):
         for key, item in value.items():
             if key:
-                name = key if re.fullmatch(r"[A-Za-z_]\w*", key, re.ASCII) else json.dumps(key)
-                yield from _walk(item, f"{expression}.{name}")
+                yield from _walk(item, f"{expression}.{_quote_key(key)}")
     elif isinstance(value, list):
         for item in value:
             yield from _walk(item, f"{expression}[]")
     elif is_id(value):
         yield expression, value
+
+
+def _quote_key(key: str) -> str:
+    """Return a key as JMESPath needs it: in quotes, unless it is an identifier."""
+    return key if re.fullmatch(r"[A-Za-z_]\w*", key, re.ASCII) else json.dumps(key)

@@ -97,18 +97,22 @@ def find_subjects(
     unread = {finding.letter_id: finding for finding in findings if finding.rules}
     large = [letter_id for letter_id in unread if letter_id not in small]
     for letter_id, letter in chain(small.items(), read_letters(large, smallest_first=True) if large else ()):
-        finding = unread.pop(letter_id)
-        if isinstance(letter, Exception):
-            finding.problem = type(letter).__name__
-        else:
-            for version in _iter_versions(letter, finding):
-                _run_rules(finding, version, max_cost)
-        finding.subjects = list(dict.fromkeys(finding.subjects))
-        if finding.problem:
-            log.warning("subject_rules_failed", dead_letter_id=str(letter_id), error=finding.problem)
+        _examine_letter(unread.pop(letter_id), letter, max_cost)
         if time.monotonic() >= deadline:
             break
     return [finding for finding in findings if finding.letter_id not in unread]
+
+
+def _examine_letter(finding: Finding, letter: Any, max_cost: int) -> None:
+    """Fill in a finding's subjects and problem. `letter` is an exception if the letter could not be read."""
+    if isinstance(letter, Exception):
+        finding.problem = type(letter).__name__
+    else:
+        for version in _iter_versions(letter, finding):
+            _run_rules(finding, version, max_cost)
+    finding.subjects = list(dict.fromkeys(finding.subjects))
+    if finding.problem:
+        log.warning("subject_rules_failed", dead_letter_id=str(finding.letter_id), error=finding.problem)
 
 
 def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
