@@ -29,7 +29,9 @@ _ESCAPES = (
     r"\\u00[0-7][0-9a-f]",
     r"\\u[2-9][0-9a-f]{3}",
 )
-_WORD_START = f"(?:(?<!{_LETTER})|{'|'.join(f'(?<={escape})' for escape in _ESCAPES)})"
+_AFTER_ESCAPE = "|".join(f"(?<={escape})" for escape in _ESCAPES)
+_WORD_START = f"(?:(?<!{_LETTER})|{_AFTER_ESCAPE})"
+_METACHARACTER = re.compile(r"[\\^$.|?*+()\[\]{}]")
 
 
 class Mentions:
@@ -42,36 +44,44 @@ class Mentions:
     def __init__(self, subject_type: str, subject_id: str, other_ids: Iterable[str] = ()) -> None:
         self.type, self.id = subject_type, subject_id
         self.is_distinctive = _is_distinctive(subject_id)
-        type_forms, id_forms = _list_forms(subject_type), _list_forms(subject_id)
-        qualified = f"{type_forms}{_SEPARATOR}"
-        stored_type = f'", "(?:subject_)?type": "{type_forms}"'  # jsonb writes a subject's ID before its type.
-        # A stream's id is an unkeyed hash of its name, so it would confirm a guess at the ID.
-        names = [f"{subject_type}:{subject_id}", f"{subject_type}-{subject_id}", *[subject_id] * self.is_distinctive]
-        streams = "|".join(str(stream_uuid(name)) for name in names if not as_uuid(name))
-        # PostgreSQL narrows the rows down with this pattern. It has no lookarounds, which are slow there.
-        required = id_forms if self.is_distinctive else f"{qualified}{id_forms}|{id_forms}{stored_type}"
-        self._sql_pattern = f"{required}|{streams}"
+        type_forms, id_forms = _build_forms_pattern(subject_type), _build_forms_pattern(subject_id)
+        type_before = f"{type_forms}{_SEPARATOR}"
+        type_after = f'", "(?:subject_)?type": "{type_forms}"'  # jsonb writes a subject's ID before its type.
+        start, end = _build_start_pattern(subject_id), _build_end_pattern(subject_id)
+        stream_ids = "|".join(self._list_stream_ids())
 
-        # Neither jo.ann@shop.example nor ann@shop.example.org is ann@shop.example, and 42.5 is not 42.
-        start = rf"{_WORD_START}(?<![^\W_][._-])" if "@" in subject_id else _WORD_START
-        letter = _LETTER if subject_id[-1].isascii() else r"[^\W_]"
-        end = rf"(?!{letter}|[.-]{letter})" if "@" in subject_id else rf"(?!{letter}|[._-]\d)"
-        rest = f"{id_forms}{end}|{streams}"
-        start = start if subject_id[0].isalnum() else ""
-        self._anywhere = re.compile(rf"({_WORD_START}{qualified}|{start}){rest}", re.IGNORECASE)
-        next_to_type = rf'({_WORD_START}{qualified}|id": "(?={id_forms}{stored_type})){rest}'
-        self._regex = self._anywhere if self.is_distinctive else re.compile(next_to_type, re.IGNORECASE)
+        # Group 1 is the text before the ID, which a redaction keeps.
+        id_or_stream = f"{id_forms}{end}|{stream_ids}"
+        anywhere = f"({_WORD_START}{type_before}|{start}){id_or_stream}"
+        next_to_type = f'({_WORD_START}{type_before}|id": "(?={id_forms}{type_after})){id_or_stream}'
+        self._anywhere = re.compile(anywhere, re.IGNORECASE)
+        self._others = _compile_other_ids(other_ids, end)
 
-        others = {form for other in other_ids for form in (other, quote_plus(other), json.dumps(other)[1:-1])}
-        others_pattern = "|".join(map(re.escape, sorted(others, key=len, reverse=True)))
-        self._others = re.compile(f"((?i:{_WORD_START})(?:{others_pattern}){end})") if others else None
+        # PostgreSQL narrows the rows down with `_sql_pattern`. It has no lookarounds, which are slow there.
+        if self.is_distinctive:
+            self._regex = self._anywhere
+            self._sql_pattern = f"{id_forms}|{stream_ids}"
+        else:
+            self._regex = re.compile(next_to_type, re.IGNORECASE)
+            self._sql_pattern = f"{type_before}{id_forms}|{id_forms}{type_after}|{stream_ids}"
+
+    def _list_stream_ids(self) -> list[str]:
+        """Return the ids of the streams that could be named after the subject.
+
+        A stream's id is an unkeyed hash of its name, so it would confirm a guess at the ID.
+        """
+        names = [f"{self.type}:{self.id}", f"{self.type}-{self.id}"]
+        if self.is_distinctive:
+            names.append(self.id)
+        return [str(stream_uuid(name)) for name in names if not as_uuid(name)]
 
     def _split(self, text: str) -> list[str]:
         """Split a text at the IDs of other subjects, which are the parts at odd positions."""
         return self._others.split(text) if self._others else [text]
 
     def are_in(self, text: str) -> bool:
-        return any(map(self._regex.search, self._split(text)[::2]))
+        between_other_ids = self._split(text)[::2]
+        return any(map(self._regex.search, between_other_ids))
 
     def are_in_filter(self, terms: Mapping[str, Any]) -> bool:
         """Return True if the terms of a letter filter name the subject, rather than another type with the same ID."""
@@ -85,7 +95,7 @@ class Mentions:
         if isinstance(value, list):
             return [self.redact(item) for item in value]
         if isinstance(value, dict):
-            if (value.get("subject_type"), value.get("subject_id")) == (self.type, self.id):
+            if value.get("subject_type") == self.type and value.get("subject_id") == self.id:
                 value = {**value, "subject_id": ERASED}
             return {key: self.redact(item) for key, item in value.items()}
         if not isinstance(value, str):
@@ -105,14 +115,16 @@ class Mentions:
 
 def join_columns(model: type[Model], *names: str) -> Expression:
     """Return the named columns of a row as one text. The default is every column that can hold an ID."""
-    fields = [field for field in list_text_fields(model) if field.name in names or not names]
-    columns = [
-        Func(F(field.attname), Value("escape"), function="encode", output_field=TextField())
-        if field.get_internal_type() == "BinaryField"
-        else Cast(field.attname, TextField())
-        for field in fields
-    ]
-    return Func(Value("\n"), *columns, function="concat_ws", output_field=TextField())
+    fields = list_text_fields(model)
+    if names:
+        fields = [field for field in fields if field.name in names]
+    return Func(Value("\n"), *map(_cast_to_text, fields), function="concat_ws", output_field=TextField())
+
+
+def _cast_to_text(field: "Field[Any, Any]") -> Expression:
+    if field.get_internal_type() == "BinaryField":  # A cast would give hexadecimal digits.
+        return Func(F(field.attname), Value("escape"), function="encode", output_field=TextField())
+    return Cast(field.attname, TextField())
 
 
 def list_text_fields(model: type[Model]) -> "list[Field[Any, Any]]":
@@ -121,22 +133,64 @@ def list_text_fields(model: type[Model]) -> "list[Field[Any, Any]]":
 
 def _is_distinctive(subject_id: str) -> bool:
     """Return True if the ID is unlikely to be an ordinary word, a number or a date that stands for something else."""
-    if re.fullmatch(r"[^@\s]+@[^@\s]+", subject_id):
+    if re.fullmatch(r"[^@\s]+@[^@\s]+", subject_id):  # An email address
         return True
-    letters, digits = sum(map(str.isalpha, subject_id)), sum(map(str.isdigit, subject_id))
-    if not letters:
-        return digits >= 10
-    return len(subject_id) >= (16 if subject_id.isalpha() else 8)
+    if subject_id.isalpha():
+        return len(subject_id) >= 16
+    if any(map(str.isalpha, subject_id)):
+        return len(subject_id) >= 8
+    digit_count = sum(map(str.isdigit, subject_id))
+    return digit_count >= 10
 
 
-def _list_forms(text: str) -> str:
+def _build_forms_pattern(text: str) -> str:
     """Return a pattern for the ways in which a text is stored, which PostgreSQL and Python both understand."""
-    forms = set()
+    forms: set[str] = set()
     for cased in (text, text.lower(), text.upper()):  # The database's locale may not know the cases of every letter.
-        escaped = {json.dumps(cased, ensure_ascii=is_ascii)[1:-1] for is_ascii in (True, False)}
-        as_bytea = "".join(chr(byte) if byte < 128 else f"\\{byte:o}" for byte in cased.replace("\\", r"\\").encode())
-        forms |= {cased, quote(cased), quote(cased, safe=""), quote_plus(cased), as_bytea, *escaped}
-        forms |= {json.dumps(form, ensure_ascii=False)[1:-1] for form in escaped}  # JSON in a JSON string.
+        in_json = {_escape_json(cased, ensure_ascii=True), _escape_json(cased, ensure_ascii=False)}
+        forms |= {cased, quote(cased), quote(cased, safe=""), quote_plus(cased), _escape_bytea(cased), *in_json}
+        forms |= {_escape_json(form, ensure_ascii=False) for form in in_json}  # JSON in a JSON string.
     forms = {form.lower() if form.isascii() else form for form in forms}
-    patterns = (re.sub(r"[\\^$.|?*+()\[\]{}]", r"\\\g<0>", form) for form in sorted(forms, key=len, reverse=True))
-    return f"(?:{'|'.join(patterns)})"
+    longest_first = sorted(forms, key=len, reverse=True)
+    alternatives = "|".join(_METACHARACTER.sub(r"\\\g<0>", form) for form in longest_first)
+    return f"(?:{alternatives})"
+
+
+def _escape_json(text: str, *, ensure_ascii: bool) -> str:
+    """Return a text as it stands between the quotes of a JSON string."""
+    return json.dumps(text, ensure_ascii=ensure_ascii)[1:-1]
+
+
+def _escape_bytea(text: str) -> str:
+    """Return the UTF-8 bytes of a text as PostgreSQL's `encode(bytes, 'escape')` shows them."""
+    data = text.replace("\\", r"\\").encode()
+    return "".join(chr(byte) if byte < 128 else f"\\{byte:o}" for byte in data)
+
+
+def _build_start_pattern(subject_id: str) -> str:
+    """Return a lookbehind that fails where the ID is only the end of something longer."""
+    if not subject_id[0].isalnum():
+        return ""
+    if "@" in subject_id:  # jo.ann@shop.example is not ann@shop.example.
+        return rf"{_WORD_START}(?<![^\W_][._-])"
+    return _WORD_START
+
+
+def _build_end_pattern(subject_id: str) -> str:
+    """Return a lookahead that fails where the ID is only the start of something longer."""
+    letter = _LETTER if subject_id[-1].isascii() else r"[^\W_]"
+    if "@" in subject_id:  # ann@shop.example.org is not ann@shop.example.
+        return rf"(?!{letter}|[.-]{letter})"
+    return rf"(?!{letter}|[._-]\d)"  # 42.5 is not 42.
+
+
+def _compile_other_ids(other_ids: Iterable[str], end: str) -> re.Pattern[str] | None:
+    """Compile a pattern that captures any of the IDs in its exact case, or return None if there are no IDs."""
+    forms: set[str] = set()
+    for other_id in other_ids:
+        forms.update((other_id, quote_plus(other_id), _escape_json(other_id, ensure_ascii=True)))
+    if not forms:
+        return None
+    longest_first = sorted(forms, key=len, reverse=True)
+    alternatives = "|".join(map(re.escape, longest_first))
+    return re.compile(f"((?i:{_WORD_START})(?:{alternatives}){end})")

@@ -206,23 +206,36 @@ def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
     if not remaining:  # The erasure is new, or its step no longer applies.
         remaining, erasure.position, erasure.mentions = list(steps), None, {}
     for step, next_step in zip_longest(remaining, remaining[1:]):
-        before = deepcopy((erasure.erased, erasure.mentions))
-        erasure.step, size = step.name, erasure.batch_size or step.batch_size
-        try:
-            with transaction.atomic():
-                erasure.position = _process_batch(step, steps, erasure.position, size)
-        except OperationalError as error:
-            if size == 1 or not (is_timeout(error) or isinstance(error.__cause__, DeadlockDetected)):
-                raise
-            erasure.erased, erasure.mentions = before
-            erasure.batch_size = max(size // 10, 1)
+        erased_before = deepcopy(erasure.erased)
+        erasure.step = step.name
+        if not _try_batch(erasure, step, steps):
             return False
-        if erasure.position is not None:
+        if erasure.position is not None:  # The step has more rows.
             break
-        erasure.step, erasure.batch_size = next_step.name if next_step else "", None
-        erasure.finished_at = None if next_step else Now()
-        if erasure.erased != before[0] or time.monotonic() >= deadline:
+        erasure.batch_size = None
+        if next_step:
+            erasure.step, erasure.finished_at = next_step.name, None
+        else:
+            erasure.step, erasure.finished_at = "", Now()
+        if erasure.erased != erased_before or time.monotonic() >= deadline:
             break
+    return True
+
+
+def _try_batch(erasure: Erasure, step: Step, steps: Steps) -> bool:
+    """Process one batch. After a timeout or a deadlock, undo it, reduce the batch size and return False."""
+    before = deepcopy((erasure.erased, erasure.mentions))
+    size = erasure.batch_size or step.batch_size
+    try:
+        with transaction.atomic():
+            erasure.position = _process_batch(step, steps, erasure.position, size)
+    except OperationalError as error:
+        is_deadlock = isinstance(error.__cause__, DeadlockDetected)
+        if size == 1 or not (is_timeout(error) or is_deadlock):
+            raise
+        erasure.erased, erasure.mentions = before
+        erasure.batch_size = max(size // 10, 1)
+        return False
     return True
 
 
