@@ -5,6 +5,7 @@ from dataclasses import fields
 from pathlib import Path
 
 import pytest
+from django.apps import apps
 from django.db import connection
 
 import queues
@@ -54,6 +55,24 @@ def test_every_public_name_for_connectors_is_documented_and_can_be_imported() ->
 
 def test_lifecycle_reference_shows_the_current_tables() -> None:
     assert lifecycle_reference.PAGE.read_text() == lifecycle_reference.render_page()
+
+
+def read_diagram(heading: str) -> str:
+    """Return the first code block under a heading of the architecture page."""
+    return (ROOT / "docs" / "architecture.md").read_text().partition(f"\n## {heading}\n")[2].split("```")[1]
+
+
+def test_architecture_shows_every_package() -> None:
+    packages = {path.parent.name for app in ("deadletters", "queues") for path in ROOT.glob(f"{app}/*/__init__.py")}
+
+    assert packages <= set(re.findall(r"(\w+)/", read_diagram("Packages")))
+
+
+def test_architecture_shows_exactly_the_tables() -> None:
+    diagram = read_diagram("Tables").replace(" d_", " deadletters_").replace(" q_", " queues_")
+    models = [model for label in ("deadletters", "queues") for model in apps.get_app_config(label).get_models()]
+
+    assert set(re.findall(r"\w+_\w+", diagram)) == {model._meta.db_table for model in models}
 
 
 def test_documented_make_targets_exist() -> None:
