@@ -12,6 +12,12 @@ repos:
         entry: .venv/bin/ruff format --force-exclude
         language: system
         types: [python]
+      - id: complexipy
+        name: complexipy
+        entry: .venv/bin/complexipy
+        language: system
+        types: [python]
+        pass_filenames: false
       - id: djade
         name: djade
         entry: .venv/bin/djade --target-version 5.2

@@ -3,7 +3,7 @@
 #   run       Start the dashboard, a worker and the demo.
 #   test      Run the fast tests, which touch every feature, in about four minutes. Pass pytest options in ARGS.
 #   test-all  Also run the slow tests: most of those that start processes, and the long sweeps.
-#   lint      Check formatting, types, import layers, settings, migrations and the documentation.
+#   lint      Check formatting, complexity, types, import layers, settings, migrations and the documentation.
 #   bench     Run the benchmarks, or one of them with ONLY=name.
 #   soak      Process 200,000 messages while killing workers.
 #   recovery  Recover 100,000 dead letters.
@@ -93,6 +93,7 @@ java:
 lint: $(INSTALLED)
 	$(PY) -m ruff format --check .
 	$(PY) -m ruff check .
+	.venv/bin/complexipy
 	find templates -name '*.html' -exec .venv/bin/djade --check --target-version 5.2 {} +
 	$(PY) -c 'from importlinter.cli import lint_imports_command; lint_imports_command()' --no-cache
 	DEADLETTERS_DEMO=on $(SERVICES) $(PY) -m mypy
@@ -110,7 +111,7 @@ recovery: $(INSTALLED)
 	@$(SERVICES) $(PY) -m tests.bench.recovery $(ARGS)
 
 clean:
-	rm -rf .venv .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv .venv-* build dist .complexipy_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(RUNNABLE): requirements-run.lock pyproject.toml
