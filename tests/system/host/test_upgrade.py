@@ -1,4 +1,4 @@
-"""A database of version 0.1.0 is upgraded, and Deadletters is removed without a trace."""
+"""A database of version 0.3.0 is upgraded, and Deadletters is removed without a trace."""
 
 import json
 import re
@@ -11,7 +11,6 @@ from deadletters.models import RecoveryStatus
 from tests.support.host_project import (
     ROOT,
     create_database,
-    create_role,
     dump_schema,
     get_conninfo,
     load_dump,
@@ -40,29 +39,6 @@ CONTENTS = (
     "SELECT fingerprint, sum(occurrence_count) FROM deadletters_group_hours WHERE occurrence_count <> 0 GROUP BY 1",
     "SELECT hour, generation, sum(occurrence_count) FROM deadletters_hourly_totals GROUP BY 1, 2",
 )
-APPENDER_GRANTS = """
-GRANT USAGE ON SCHEMA public TO appender;
-GRANT SELECT ON wh_event_store, wh_perspective_events, queues_perspective_subscriptions TO appender;
-GRANT INSERT ON wh_event_store, wh_perspective_events, wh_arrivals, queues_counter_deltas TO appender;
-"""
-APPEND = """
-SELECT queues_append_event(gen_random_uuid(), stream_id, event_type, event_data, metadata)
-  FROM wh_event_store WHERE metadata ->> 'stream' = 'order-1' AND version = 1
-"""
-RECORDING_PERSPECTIVE = """
-import os
-from django.db import connection
-from queues import projects
-
-def reset():
-    connection.cursor().execute("DELETE FROM applied")
-
-options = {"independent_streams": False, "reset": reset} if "SEQUENTIAL" in os.environ else {}
-
-@projects("totals", "shop.OrderPlaced", **options)
-def record(event):
-    connection.cursor().execute("INSERT INTO applied (name) VALUES (%s)", [f"{event.meta.stream}/{event.meta.version}"])
-"""
 
 
 def read_contents(host):
@@ -131,7 +107,7 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
 
     handled = sorted(name for (name,) in old_host.query("TABLE handled"))
     assert handled == sorted([*map(str, range(4, 14)), "event", "event"])
-    assert old_host.query("SELECT state FROM deadletters_recovery_runs") == [("finished",)]
+    assert old_host.query("SELECT DISTINCT state FROM deadletters_recovery_runs") == [("finished",)]
     assert old_host.query("SELECT count(*) FROM wh_dead_letters WHERE recovery_status = 3") == [(9,)]
 
 
@@ -180,7 +156,8 @@ def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_
 
         read_status = recover_letter(upgraded_host, "rabbitmq")
 
-        assert (queue.get(no_ack=True).payload, read_status()) == ({"order": 40}, RecoveryStatus.REDELIVERED)
+        assert queue.get(no_ack=True).payload == {"order": 40}
+        assert read_status() == RecoveryStatus.REDELIVERED
 
 
 @pytest.mark.essential
@@ -209,55 +186,40 @@ def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_wor
 
     assert "legal hold" in purge.stdout + purge.stderr
     assert set(old_host.query(subjects)) >= before
-    assert (muted_types, set(statuses)) == (["shop.OrderPlaced"], {200})
+    assert muted_types == ["shop.OrderPlaced"]
+    assert set(statuses) == {200}
 
 
-def test_events_of_the_baseline_are_numbered_and_only_a_rebuild_replays_them(old_host):
-    def read_applied():
-        return [name for (name,) in old_host.query("SELECT name FROM applied ORDER BY id")]
+@pytest.mark.essential
+def test_build_retry_of_the_baseline_gets_its_new_kind_and_can_get_its_old_one_back(upgraded_host):
+    def read_run():
+        (run,) = upgraded_host.query("SELECT kind, scope FROM deadletters_recovery_runs WHERE generation = '1.1'")
+        return run
 
-    # These events precede the subscription, so they were never queued. The clock ran backwards in stream "b".
-    old_host.query("""
-        SET queues.loading = on;
-        INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, metadata, version, created_at)
-        SELECT gen_random_uuid(), md5(stream)::uuid, 'shop.OrderPlaced', '{}', jsonb_build_object('stream', stream),
-               version, make_date(2020, 1, day)
-          FROM (VALUES ('a', 2, 5), ('b', 2, 1), ('b', 1, 4), ('a', 1, 3), ('c', 1, 2)) e (stream, version, day);
-        CREATE TABLE applied (id serial, name text);
-    """)
-    earlier = ["c/1", "a/1", "b/1", "b/2", "a/2"]
-    old_host.append("shop/handlers.py", RECORDING_PERSPECTIVE)
-    with (
-        create_role(old_host, APPENDER_GRANTS, "appender") as (user, password),
-        psycopg.connect(get_conninfo(old_host.database), user=user, password=password, autocommit=True) as client,
-    ):
-        client.execute(APPEND)
-        old_host.manage("migrate")
-        client.execute(APPEND)
+    kind, scope = read_run()
+    assert kind == "build_retry"
+    assert scope["build_retry"]["build"] == "1.1"
 
-    numbered = old_host.query(
-        "SELECT concat(metadata ->> 'stream', '/', version) FROM wh_event_store ORDER BY position"
+    upgraded_host.manage("migrate", "deadletters", "0049")
+
+    assert read_run() == ("replay", {"replay": scope["build_retry"]})
+
+
+def test_migration_of_the_host_can_depend_on_one_that_has_been_squashed(old_host):
+    old_host.append("shop/migrations/__init__.py", "")
+    old_host.append(
+        "shop/migrations/0001_initial.py",
+        """
+        from django.db import migrations
+
+        class Migration(migrations.Migration):
+            dependencies = [("deadletters", "0037_lifecycle"), ("queues", "0001_initial")]
+        """,
     )
-    later = ["order-1/2", "order-1/3", "order-1/4"]
-    assert [name for (name,) in numbered] == [*earlier, "order-1/1", *later]
 
-    # The baseline has a letter for order-1/1, which blocks the later events.
-    old_host.evaluate("""
-        from django.core.management import call_command
-        from deadletters.models import DeadLetter
+    old_host.manage("migrate")
 
-        letter_id = str(DeadLetter.objects.get(perspective_name="totals").pk)
-        call_command("dead_letters", "give-up", letter_id, "--comment=Bogus")
-        call_command("dead_letters", "purge", letter_id, "--yes", "--comment=Bogus")
-        call_command("queues", "drain", "perspectives", "--until-empty")
-    """)
-    assert not old_host.query("SELECT 1 FROM wh_dead_letters WHERE perspective_name = 'totals'")
-    assert read_applied() == later
-
-    old_host.environment["SEQUENTIAL"] = "1"
-    old_host.manage("queues", "rebuild", "totals")
-
-    assert read_applied() == [*earlier, *later]
+    assert old_host.query("SELECT name FROM django_migrations WHERE app = 'shop'") == [("0001_initial",)]
 
 
 def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
@@ -265,7 +227,7 @@ def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_
     old_host.manage("migrate", "queues")
     old_host.manage("migrate", "deadletters", last_but_one.stem)
     old_host.query("ALTER TABLE deadletters_operator_actions DISABLE TRIGGER USER")
-    before = dump_schema(old_host.database), read_contents(old_host)
+    schema, contents = dump_schema(old_host.database), read_contents(old_host)
     with psycopg.connect(get_conninfo(old_host.database)) as worker:
         worker.execute("LOCK deadletters_operator_actions IN ROW EXCLUSIVE MODE")  # Blocks the repair of triggers.
 
@@ -274,35 +236,53 @@ def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_
     assert result.returncode == 1
     assert "pg_stat_activity" in result.stderr
     assert "Traceback" not in result.stderr
-    assert (dump_schema(old_host.database), read_contents(old_host)) == before
+    assert dump_schema(old_host.database) == schema
+    assert read_contents(old_host) == contents
     old_host.manage("migrate")
     assert_same_schema(old_host.database, migrated_database)
 
 
-def test_migrations_do_not_drop_the_hosts_objects(old_host):
-    old_host.query("CREATE VIEW report AS TABLE deadletters_failure_groups")
-    old_host.query("CREATE MATERIALIZED VIEW errors AS SELECT error_text FROM wh_dead_letters")
-    old_host.query("CREATE TABLE tickets (letter uuid REFERENCES wh_dead_letters)")
-    old_host.query("CREATE POLICY visible ON deadletters_failure_groups USING (muted_until_count IS NULL)")
-    old_host.query(
-        "CREATE FUNCTION total() RETURNS int RETURN (SELECT max(muted_until_count) FROM deadletters_failure_groups)"
+def test_migrations_do_not_drop_the_hosts_objects(host):
+    host.query("CREATE VIEW report AS TABLE deadletters_failure_groups")
+    host.query("CREATE MATERIALIZED VIEW errors AS SELECT error_text FROM wh_dead_letters")
+    host.query("CREATE TABLE tickets (letter uuid REFERENCES wh_dead_letters)")
+    host.query("CREATE POLICY visible ON deadletters_failure_groups USING (muted_until IS NULL)")
+    host.query(
+        "CREATE FUNCTION latest() RETURNS timestamptz RETURN (SELECT max(muted_until) FROM deadletters_failure_groups)"
     )
-    old_host.query(
-        "CREATE TRIGGER quiet BEFORE UPDATE OF muted_until_count ON deadletters_failure_groups"
+    host.query(
+        "CREATE TRIGGER quiet BEFORE UPDATE OF muted_until ON deadletters_failure_groups"
         " FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
     )
 
-    refusal = old_host.manage("migrate", check=False).stderr
-    assert all(name in refusal for name in ("view report", "policy visible", "function total", "trigger quiet"))
-    old_host.query("DROP VIEW report; DROP POLICY visible ON deadletters_failure_groups; DROP FUNCTION total")
-    old_host.query("DROP TRIGGER quiet ON deadletters_failure_groups")
-    old_host.manage("migrate")
-    refusal = old_host.manage("migrate", "deadletters", "zero", check=False).stderr
+    # This stands for a later version, whose migration drops a column.
+    last = max((ROOT / "deadletters/migrations").glob("0*.py")).stem
+    host.append("later/settings.py", "from mysite.settings import *")
+    host.append("later/settings.py", "MIGRATION_MODULES = {'deadletters': 'later.migrations'}")
+    host.append("later/migrations/__init__.py", "from deadletters import migrations; __path__ += migrations.__path__")
+    host.append(
+        "later/migrations/9000_drop.py",
+        f"""
+        from django.db import migrations
+
+        class Migration(migrations.Migration):
+            dependencies = [("deadletters", "{last}")]
+            operations = [migrations.RemoveField("failuregroup", "muted_until")]
+        """,
+    )
+
+    refusal = host.manage("migrate", "--settings=later.settings", check=False).stderr
+    for name in ("view report", "policy visible", "function latest", "trigger quiet"):
+        assert name in refusal
+
+    host.query("DROP VIEW report; DROP POLICY visible ON deadletters_failure_groups; DROP FUNCTION latest")
+    host.query("DROP TRIGGER quiet ON deadletters_failure_groups")
+    refusal = host.manage("migrate", "deadletters", "zero", check=False).stderr
 
     assert "materialized view errors" in refusal
     assert "tickets_letter_fkey" in refusal
-    assert old_host.query("TABLE errors")
-    assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
+    assert host.query("TABLE errors")
+    assert "queues.W010" not in host.manage("check", "--database", "default").stderr
 
 
 def test_removal_restores_the_schema_permissions_and_schedule(new_host):
