@@ -46,18 +46,6 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
 
 DASHBOARD_STORE = "deadletters.triage.letters.store.Store"
 
-REMOVED_SETTINGS = (
-    "CLAIM_BATCH",
-    "CLAIM_BYTES",
-    "CLAIM_PER_STREAM",
-    "COMMIT_BATCH_MS",
-    "OFFLOAD_PAYLOAD_BYTES",
-    "RECEIVE_BATCH",
-    "RELEASE_UNSTARTED_SECONDS",
-    "WAKEUP_DEBOUNCE_MS",
-)
-"""Keys of version 0.1.0 that are now ignored. A system check reports them."""
-
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
@@ -333,11 +321,7 @@ def _check_integer(name: str, value: object, minimum: int, maximum: int) -> None
 @cache
 def conf() -> QueueSettings:
     """Return the current settings. Raises InvalidSetting for an invalid value or an unknown key."""
-    values: dict[str, Any] = {
-        name.lower(): value
-        for name, value in getattr(settings, "QUEUES", {}).items()
-        if name.upper() not in REMOVED_SETTINGS
-    }
+    values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "QUEUES", {}).items()}
     allowed = sorted(setting.name for setting in fields(QueueSettings))
     for name, value in values.items():
         if name not in allowed:

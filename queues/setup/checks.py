@@ -18,7 +18,7 @@ from kombu.serialization import registry
 from psycopg import IsolationLevel
 
 from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
-from queues.conf import REMOVED_SETTINGS, UNVERSIONED, conf, dead_letter_store
+from queues.conf import UNVERSIONED, conf, dead_letter_store
 from queues.core.registry import registry as handlers
 from queues.db import get_missing_options
 from queues.models import Perspective, Stage
@@ -52,17 +52,6 @@ def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
         message = "There is no dead letter store, so failed messages stay in their queue."
         return [checks.Warning(message, hint=hint, id="queues.W001")]
     return []
-
-
-@register()
-def check_removed_settings(**_: Any) -> list[CheckMessage]:
-    """Check for keys of QUEUES that no longer have an effect."""
-    hint = "Delete it from QUEUES, or from DEADLETTERS_QUEUES in the stand-alone product."
-    return [
-        checks.Warning(f"The setting {name} has been removed, and is ignored.", hint=hint, id="queues.W012")
-        for name in getattr(settings, "QUEUES", {})
-        if name.upper() in REMOVED_SETTINGS
-    ]
 
 
 @register()

@@ -61,14 +61,3 @@ def test_nothing_runs_after_a_failed_step(run_block, page, title, steps):
     for step in range(1, steps + 1):
         status, calls = run_block(block, failing_step=step)
         assert (status, len(calls)) == (1, step)
-
-
-@pytest.mark.parametrize(("failing_step", "steps"), [(0, 4), (2, 2)])
-def test_first_release_is_upgraded_only_after_its_own_kind_of_backup(run_block, failing_step, steps):
-    lines = read_guide_block("Upgrade", "deploy.md").splitlines(keepends=True)
-    lines[1] = read_guide_block("Back up 0.1.0", "deploy.md")
-
-    _status, calls = run_block("".join(lines), failing_step)
-
-    assert len(calls) == steps
-    assert "pg_dump" in calls[1]

@@ -39,20 +39,12 @@ from deadletters.web.groups.forms import BulkTriageForm, MergeForm, SeenGroup
 NEW_GROUPS_CAP = 100
 
 _HEX_ID = re.compile("[0-9a-f]{32}")
-_BOOKMARKED_TABS: dict[str, tuple[str, list[str]]] = {
-    "subject": ("deadletters:subject_list", ["q"]),
-    **dict.fromkeys(["reason", "destination", "stream", "build"], ("deadletters:group_list", ["source", "sort"])),
-}
-"""The page that replaces each tab of version 0.1.0, and the parameters that it keeps."""
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def group_list(request: HttpRequest) -> HttpResponse:
     """Show a page of groups, or of letter counts by message type. An invalid filter gets a 400 response."""
-    if request.GET.get("by") in _BOOKMARKED_TABS:
-        url_name, kept = _BOOKMARKED_TABS[request.GET["by"]]
-        return redirect(reverse(url_name, query={name: request.GET[name] for name in kept if name in request.GET}))
     is_fragment = wants_fragment(request)
     template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
     now = timezone.now()

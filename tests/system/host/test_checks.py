@@ -19,7 +19,7 @@ from django.utils import translation
 from psycopg import IsolationLevel
 
 from deadletters.web.common.http import get_login_url, get_parent_page
-from queues.conf import DEFAULT_CELERY_QUEUES, REMOVED_SETTINGS
+from queues.conf import DEFAULT_CELERY_QUEUES
 
 urlpatterns = []
 DASHBOARD = path("ops/", include("deadletters.urls"))
@@ -64,15 +64,6 @@ def get_check_ids(**options):
     ]
     assert all(message.hint for message in messages)
     return {message.id for message in messages}
-
-
-@pytest.mark.parametrize("name", [*REMOVED_SETTINGS, "claim_batch"])
-def test_removed_setting_is_named_in_a_warning(settings, name):
-    settings.QUEUES = {**settings.QUEUES, name: 1}
-
-    (message,) = run_checks()
-
-    assert (message.id, name in message.msg, message.is_serious()) == ("queues.W012", True, False)
 
 
 @pytest.mark.slow

@@ -94,11 +94,3 @@ def test_page_after_the_last_links_to_the_first(page):
     response = page.get("/groups/", {"by": "type", "after": f"20000101T000000.000000_{'0' * 32}"})
 
     assert get_links(response, ".pager a") == ["/groups/?by=type"]
-
-
-@pytest.mark.parametrize("by", ["subject", "reason", "destination", "stream", "build"])
-def test_bookmark_of_a_removed_tab_opens_a_list(page, by):
-    response = page.get("/groups/", {"by": by, "source": "inbox", "sort": "open", "q": "42"})
-
-    assert response.url == ("/subjects/?q=42" if by == "subject" else "/groups/?source=inbox&sort=open")
-    assert page.get(response.url).status_code == 200
