@@ -82,9 +82,6 @@ def main() -> None:
     fleet = parser.add_argument_group("fleet benchmarks")
     fleet.add_argument("--time-scale", type=float, default=1, help="multiplies the durations (default: 1)")
     fleet.add_argument("--web-servers", type=int, default=1, help="number of web servers (default: 1)")
-    fleet.add_argument(
-        "--old", action="append", default=[], choices=["client", "dashboard"], help="use version 0.2.0; repeatable"
-    )
     options = parser.parse_args()
     if unknown := set(options.names) - set(BENCHMARKS):
         parser.error(f"unknown benchmark: {', '.join(sorted(unknown))}")
@@ -96,7 +93,6 @@ def main() -> None:
         outage_seconds=options.outage_seconds,
         time_scale=options.time_scale,
         web_servers=options.web_servers,
-        old=options.old,
     )
     names = options.names or list(DEFAULT)
     unwind_on_sigterm()

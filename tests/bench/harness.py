@@ -37,7 +37,6 @@ class Bench:
     outage_seconds: float = 600
     time_scale: float = 1
     web_servers: int = 1
-    old: Sequence[str] = ()
 
     def size(self, full_size: int) -> int:
         """Return an amount of work, adjusted by `--scale`."""

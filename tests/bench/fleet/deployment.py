@@ -1,4 +1,4 @@
-"""The processes of a run: a dashboard and a fleet, each of any version."""
+"""The processes of a run: a dashboard and a fleet."""
 
 import json
 import os
@@ -23,26 +23,18 @@ from tests.bench.fleet import ledger, usage
 from tests.bench.workers import ROOT
 from tests.support.launcher import get_free_port, is_healthy
 
-VERSION_0_2_0 = "e6008cb4"
 SILENT_SOURCE = "silent"
 REAL_WORKERS = 2
 TIMEOUT_SECONDS = 300
 FOREVER_SECONDS = 10**8
 
 
-def extract_old_version(directory: Path) -> Path:
-    command = ["git", "archive", VERSION_0_2_0, "deadletters", "queues", "static", "templates"]
-    directory.mkdir()
-    subprocess.run(["tar", "-x"], input=subprocess.check_output(command, cwd=ROOT), cwd=directory, check=True)
-    return directory
-
-
-def build_environment(code: Path) -> dict[str, str]:
-    """Return the variables of a process that imports the product from `code`, and has its default settings."""
+def build_environment() -> dict[str, str]:
+    """Return the variables of a process that imports this checkout, and has the default settings."""
     settings = ("DEADLETTERS_", "CELERY_", "DATABASE_", "DJANGO_")
     kept = "DEADLETTERS_THIRD_PARTY_SERVERS"
     environment = {name: value for name, value in os.environ.items() if name == kept or not name.startswith(settings)}
-    return environment | {"PYTHONPATH": f"{code}{os.pathsep}{ROOT}"}
+    return environment | {"PYTHONPATH": str(ROOT)}
 
 
 def wait_for(condition: Callable[[], object], seconds: float = TIMEOUT_SECONDS, interval: float = 0.25) -> bool:
@@ -89,12 +81,12 @@ def run_process(
 class Dashboard(ExitStack):
     """`deadletters run` on the first port, and `deadletters web` on the others. It can start again after `close`."""
 
-    def __init__(self, code: Path, data: Path, logs: Path, web_servers: int) -> None:
+    def __init__(self, data: Path, logs: Path, web_servers: int) -> None:
         super().__init__()
         self.data, self.logs = data, logs
         self.ports = [get_free_port() for _ in range(web_servers)]
         self.url = f"http://127.0.0.1:{self.ports[0]}/"
-        self.environment = build_environment(code) | {
+        self.environment = build_environment() | {
             "DEADLETTERS_DATA_DIR": str(data),
             "DEADLETTERS_DEMO": "off",
             "DEADLETTERS_BASE_URL": self.url,
@@ -161,12 +153,12 @@ class Dashboard(ExitStack):
 class Fleet(ExitStack):
     """The simulator and the real workers, which report to the web servers on `ports`. Each has its own spool."""
 
-    def __init__(self, code: Path, directory: Path, *, ports: list[int], token: str, broker_url: str) -> None:
+    def __init__(self, directory: Path, *, ports: list[int], token: str, broker_url: str) -> None:
         super().__init__()
         self.directory, self.ports, self.ledger = directory, ports, directory / "ledger"
         self.ledger.touch()
         self.broker = self.enter_context(Connection(broker_url))
-        self.environment = build_environment(code) | {
+        self.environment = build_environment() | {
             "CELERY_BROKER_URL": broker_url,
             "DEADLETTERS_BUILD": "1.0",
             "DEADLETTERS_TOKEN": token,

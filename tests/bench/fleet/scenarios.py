@@ -16,10 +16,9 @@ from uuid import uuid4
 from deadletters.client.sending.reporter import HEARTBEAT_SECONDS
 from deadletters.standalone.embedded.services import temporary_data_dir
 from tests.bench.fleet import ledger, usage
-from tests.bench.fleet.deployment import REAL_WORKERS, SILENT_SOURCE, Dashboard, Fleet, extract_old_version, wait_for
+from tests.bench.fleet.deployment import REAL_WORKERS, SILENT_SOURCE, Dashboard, Fleet, wait_for
 from tests.bench.fleet.service import QUEUES
 from tests.bench.harness import Bench, Sample, timed
-from tests.bench.workers import ROOT
 from tests.support.launcher import run_broker
 
 LARGE_FLEET, SMALL_FLEET = 1_000, 200
@@ -36,14 +35,15 @@ MAX_CATCH_UP_SECONDS = 360
 
 def fleet(bench: Bench) -> None:
     """`fleet_idle`, `fleet_storm` and `fleet_long_tasks`. The first two share a deployment."""
-    with compare_idle(bench) as run:
+    with deploy(bench, LARGE_FLEET) as run:
+        run.measure_idle()
         run.measure_storm()
     fleet_long_tasks(bench)
 
 
 def fleet_idle(bench: Bench) -> None:
-    with compare_idle(bench):
-        pass
+    with deploy(bench, LARGE_FLEET) as run:
+        run.measure_idle()
 
 
 def fleet_storm(bench: Bench) -> None:
@@ -76,30 +76,18 @@ def fleet_outage(bench: Bench) -> None:
 
 
 @contextmanager
-def compare_idle(bench: Bench) -> Iterator["Run"]:
-    with deploy(bench, SMALL_FLEET, is_baseline=True) as run:
-        baseline = run.measure_idle()
-    with deploy(bench, LARGE_FLEET) as run:
-        bench.check("CPU, large fleet / small on 0.2.0", run.measure_idle() / baseline, at_most=1)
-        yield run
-
-
-@contextmanager
-def deploy(bench: Bench, full_size: int, *, is_baseline: bool = False) -> Iterator["Run"]:
+def deploy(bench: Bench, full_size: int) -> Iterator["Run"]:
     """Start a dashboard and its fleet. The logs and spools are kept if the block raises."""
     count, directory = max(bench.size(full_size), len(QUEUES)), Path(tempfile.mkdtemp(prefix="deadletters-fleet-"))
-    old = {"client", "dashboard"} if is_baseline else set(bench.old)
-    versions = ", ".join(f"{'0.2.0' if part in old else 'this'} {part}" for part in ("client", "dashboard"))
-    print(f" {count:,} workers, {versions}, {bench.web_servers} web server(s); logs in {directory}", flush=True)
-    code = dict.fromkeys(old, extract_old_version(directory / "old")) if old else {}
+    print(f" {count:,} workers, {bench.web_servers} web server(s); logs in {directory}", flush=True)
     with ExitStack() as stack:
         data, broker_data = stack.enter_context(temporary_data_dir()), stack.enter_context(temporary_data_dir())
         broker_url = stack.enter_context(run_broker(broker_data))
-        dashboard = stack.enter_context(Dashboard(code.get("dashboard", ROOT), data, directory, bench.web_servers))
+        dashboard = stack.enter_context(Dashboard(data, directory, bench.web_servers))
         dashboard.start()
         dashboard.provision()
         token = dashboard.credentials["sources"][ledger.SOURCE]
-        workers = Fleet(code.get("client", ROOT), directory, ports=dashboard.ports, token=token, broker_url=broker_url)
+        workers = Fleet(directory, ports=dashboard.ports, token=token, broker_url=broker_url)
         stack.enter_context(workers).start(count, count / STARTS_PER_SECOND)
         run = Run(bench, dashboard, workers, count)
         if not wait_for(lambda: run.count_live() == count + REAL_WORKERS, 3 * HEARTBEAT_SECONDS):

@@ -17,7 +17,6 @@ import sys
 import threading
 import time
 from collections import Counter
-from importlib.util import find_spec
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -26,16 +25,12 @@ from uuid import uuid4
 from celery import states
 from kombu import Exchange, Queue
 
+from deadletters.client.sending import api, remote, reporter
+from deadletters.client.storage import capture, deliveries, spool
 from deadletters.common.failures.failure import attribution
 from deadletters.common.failures.reasons import SourceReason
 from tests.bench.fleet import ledger
 from tests.bench.fleet.service import QUEUES, TASK_NAMES, app, fail, process_order
-
-if find_spec("deadletters.client.sending"):
-    from deadletters.client.sending import api, remote, reporter
-    from deadletters.client.storage import capture, deliveries, spool
-else:  # Version 0.2.0.
-    from deadletters.client import api, capture, deliveries, remote, reporter, spool
 
 TICK_SECONDS = 0.02
 SUCCESS_SECONDS = 4
@@ -135,7 +130,7 @@ class SleepingReporter(reporter.Reporter):
 
     def get_idle_seconds(self) -> float:
         now = time.monotonic()
-        if getattr(self.dashboard, "should_claim", True) or now < self.awake_until:  # Version 0.2.0 always polls.
+        if self.dashboard.should_claim or now < self.awake_until:
             return 0
         due = [max(self.next_heartbeat, self.heartbeat_backoff.next_attempt)]
         due += [backoff.next_attempt for backoff in self.backoffs if backoff.is_failing]
