@@ -97,7 +97,7 @@ _SOURCE = Shape(
     "Source",
     name=Text(),
     health=Text(),
-    workers_without_counts=Integer(lambda row: row.summary and row.summary.uncounted, null=True),
+    workers_without_counts=Integer(lambda row: row.summary and row.summary.without_counts, null=True),
     logged_errors=Nested(_LOGGED_ERRORS, "logged_errors.value", null=True),
     truncated=Boolean(lambda row: bool(row.logged_errors.error), help_text="`logged_errors` could not be loaded."),
 )

@@ -161,7 +161,6 @@ class Check:
             raise CheckFailed(f"{names[0]} runs without allow_pickle, and refuses recoveries. Restart it.")
 
         addresses = [*get_broker_addresses(self.app), *self.capture.options.broker_aliases]
-        # An older dashboard does not list the brokers.
         if others := [each for each in workers if each.get("brokers") and each["brokers"][0] not in addresses]:
             ours = "another" if self.malformed_setting else addresses[0]
             text = OTHER_BROKER.format(worker=others[0]["name"], theirs=others[0]["brokers"][0], ours=ours)
@@ -178,18 +177,18 @@ class Check:
             self.write("warning", "recovery", UNCONSUMED.format(queues=", ".join(sorted(unconsumed))))
 
     def find_queue(self) -> str:
-        """Return a queue whose connected workers all have the task. An older client would discard it."""
+        """Return a queue whose connected workers all have the task. Any other worker would discard it."""
         state = self.wait_for("workers")
         if not (workers := state["workers"]):
             raise CheckFailed(NO_WORKER.format(source=state["source"]))
         queues = {name for worker in workers for name in worker["destinations"]}
         if (chosen := self.options.queue) and chosen not in queues:
             raise CheckFailed(f"No connected worker consumes “{chosen}”. They consume: {', '.join(sorted(queues))}.")
-        older = [worker for worker in workers if check_task.NAME not in worker["checks"]]
-        queues = ({chosen} if chosen else queues).difference(*(worker["destinations"] for worker in older))
+        unable = [worker for worker in workers if check_task.NAME not in worker["checks"]]
+        queues = ({chosen} if chosen else queues).difference(*(worker["destinations"] for worker in unable))
         if not queues:
-            names = ", ".join(sorted(worker["name"] for worker in older)[:5])
-            raise CheckFailed(f"Workers with an older client would discard the task. Upgrade or stop them: {names}.")
+            names = ", ".join(sorted(worker["name"] for worker in unable)[:5])
+            raise CheckFailed(f"These workers lack the test task, and would discard it. Stop them: {names}.")
         # A queue that the app does not name may be a worker's private one.
         default, known = self.app.conf.task_default_queue, self.app.amqp.queues
         queue = str(min(queues, key=lambda name: (name != default, name not in known, name)))

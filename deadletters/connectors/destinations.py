@@ -176,7 +176,7 @@ def get_notices(letter: DeadLetter) -> list[str]:
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=[MOVES_CHECK]).exists():
-        notices.append(_("A worker's client is too old to ask before changed parameters move an argument."))
+        notices.append(_("A worker does not ask before changed parameters move an argument."))
     sql = """
         SELECT deadletters_keeps_routing_key(metadata, origin, destination),
                deadletters_has_unnamed_arguments(metadata, origin, envelope)

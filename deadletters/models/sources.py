@@ -135,9 +135,9 @@ class SourceWorker(models.Model):
         refused: Records that the dashboard has refused, and the worker keeps.
         dropped: Records that were lost because the spool was full.
         counts_sequence: The number of its last batch of task counts, or None if it reports no counts.
-        checks: The checks that it supports, such as "signature". Version 0.1.0 reports none.
+        checks: The checks that it supports, such as "signature".
         fail_on_logged_error, ignore_logged_errors: The patterns in its options of those names.
-        fail_on_logged_exception: Its option of that name, or None up to version 0.2.0 of the client.
+        fail_on_logged_exception: Its option of that name, or None if it reports none.
         description_digest: A hash of the `DESCRIPTION_FIELDS` that were last stored, and of the masking settings.
         routes_hash, patterns_hash: Let a query read these large values from one of the workers that share them.
         heartbeat_delay: What the dashboard has told it to add to the usual 20 seconds between heartbeats.

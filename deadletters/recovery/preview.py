@@ -99,13 +99,6 @@ _RISK_LABELS = {
         gettext_noop("Their task is now routed elsewhere"),
         gettext_noop("Recovery does not follow a new route, unless you choose its queue as the destination:"),
     ),
-    "old_client": (
-        gettext_noop("A worker has an old client"),
-        gettext_noop(
-            "If the task's parameters have changed, an argument can reach the wrong one. Version 0.1.0 also reports "
-            "no routes, keeps the sender's time limits, and publishes pickles without allow_pickle. Upgrade it."
-        ),
-    ),
     "paused": (gettext_noop("Paused"), gettext_noop("The messages will wait for their queue to be resumed.")),
     "unreachable": (
         gettext_noop("Destination unreachable"),
@@ -246,7 +239,6 @@ def _find_risks(
         "paused": _load(risks.find_paused, type_counts, now),
         "rerouted": _load(risks.find_rerouted, run_id),
         "moved": _load(risks.find_moved, run_id, type_counts),
-        "old_client": _load(risks.find_old_clients, type_counts),
         "unreachable": _load(risks.find_unreachable, type_counts),
         "unclaimed": _load(risks.find_unclaimed, type_counts),
     }

@@ -23,7 +23,7 @@ from queues.masking.text import mask_text
 MAX_LISTED_TASKS = 20
 
 # A source's options are those of its live workers, and of the newest one in case none is live. Once all of them capture
-# exceptions, only the errors without one are counted. Workers in other languages report no Celery brokers.
+# exceptions, only the errors without one are counted.
 _SOURCES_SQL = f"""
 WITH sources AS (
     SELECT * FROM (SELECT name FROM deadletters_remote_sources UNION SELECT unnest(%(connectors)s::text[])) s
@@ -32,20 +32,17 @@ WITH sources AS (
 SELECT s.name AS source, o.*, t.*
   FROM sources s, LATERAL (
        WITH workers AS (
-           SELECT max(id) AS id, patterns_hash, fail_on_logged_exception,
-                  counts_sequence IS NULL AND cardinality(brokers) > 0 AND {IS_LIVE_SQL} AS is_uncounted
+           SELECT max(id) AS id, patterns_hash, fail_on_logged_exception
              FROM deadletters_source_workers
             WHERE source = s.name
               AND ({IS_LIVE_SQL} OR id = (SELECT max(id) FROM deadletters_source_workers WHERE source = s.name))
-            GROUP BY 2, 3, 4
+            GROUP BY 2, 3
        ), patterns AS (
            SELECT fail_on_logged_error, ignore_logged_errors FROM deadletters_source_workers
             WHERE id = ANY (ARRAY(SELECT max(id) FROM workers GROUP BY patterns_hash
                                    ORDER BY 1 DESC LIMIT %(variants)s))
        )
        SELECT bool_and(fail_on_logged_exception IS TRUE) IS TRUE AS captures_exceptions,
-              bool_or(fail_on_logged_exception IS NULL) IS TRUE AS has_old_client,
-              bool_or(is_uncounted) IS TRUE AS is_uncounted,
               count(DISTINCT patterns_hash) > %(variants)s AS has_more_patterns,
               ARRAY(SELECT DISTINCT unnest(fail_on_logged_error) FROM patterns
                      ORDER BY 1 LIMIT %(patterns)s) AS opted_in,
@@ -86,8 +83,6 @@ class LoggedErrors:
 
     Attributes:
         captures_exceptions: All workers have `fail_on_logged_exception`.
-        has_old_client: A worker knows neither that option nor `ignore_logged_errors`, and would not start with them.
-        is_uncounted: A live worker has version 0.1.0 of the client, which does not notice logged errors.
         opted_in: The patterns in `fail_on_logged_error`.
         opted_out: The patterns in `ignore_logged_errors`.
         has_more_patterns: The workers have over `MAX_VARIANTS` sets of patterns, so those two lists are incomplete.
@@ -96,8 +91,6 @@ class LoggedErrors:
 
     source: str
     captures_exceptions: bool
-    has_old_client: bool
-    is_uncounted: bool
     opted_in: Sequence[str]
     opted_out: Sequence[str]
     has_more_patterns: bool
@@ -168,8 +161,6 @@ def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS)
         LoggedErrors(
             source=row.source,
             captures_exceptions=row.captures_exceptions,
-            has_old_client=row.has_old_client,
-            is_uncounted=row.is_uncounted,
             opted_in=row.opted_in,
             opted_out=row.opted_out,
             has_more_patterns=row.has_more_patterns,

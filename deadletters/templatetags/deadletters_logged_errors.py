@@ -24,7 +24,6 @@ def uncaptured_errors(source: str | None = None) -> dict[str, Any]:
     return {
         "has_failed": bool(section.error),
         "with_tasks": [errors for errors in sources if errors.undecided_tasks],
-        "uncounted": [errors.source for errors in sources if errors.is_uncounted],
     }
 
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from http import HTTPStatus
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
@@ -19,7 +18,7 @@ from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending import recoveries
-from deadletters.client.sending.api import API, RequestFailed, read_seconds
+from deadletters.client.sending.api import API, read_seconds
 from deadletters.client.sending.reporter import (
     HEARTBEAT_SECONDS,
     MAX_HEARTBEAT_SECONDS,
@@ -85,7 +84,7 @@ class RemoteDashboard:
         response = self._post_heartbeat(status)
         seconds = read_seconds(response.get("heartbeat_seconds"), default=0, maximum=MAX_HEARTBEAT_SECONDS)
         self.heartbeat_seconds = max(seconds, HEARTBEAT_SECONDS)
-        if response.get("should_claim") is not False:  # An older dashboard expects every worker to poll.
+        if response.get("should_claim") is not False:
             self.should_claim = True
         with suppress(KeyError, TypeError, ValueError):
             offset = datetime.fromisoformat(response["time"]) - sent_at
@@ -127,13 +126,7 @@ class RemoteDashboard:
         return self.urgent_uploader.send(read_batches, seconds)
 
     def get_check(self, task_id: str) -> dict[str, Any]:
-        try:
-            check = self.api.post("checks", {"task_id": task_id}, "workers")
-        except RequestFailed as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-            self.api.post("records", {"records": []}, "results")  # This fails too if the URL is wrong.
-            raise DashboardError("The dashboard is too old for this command. Upgrade it.") from None
+        check = self.api.post("checks", {"task_id": task_id}, "workers")
         return check | {"letter_url": check["letter_url"] and urljoin(self.api.url, check["letter_url"])}
 
     def _correct_time(self, record: Record) -> Record:
@@ -157,7 +150,7 @@ class RemoteDashboard:
             result = by_id.get(record["record_id"], {})
             if self._end_running(record):
                 continue
-            # A dashboard that refuses a retry or the end of a running task is too old to have a use for it.
+            # A retry or the end of a running task would be out of date when it is offered again.
             if result.get("outcome") == "stored" or (result and record.get("kind") in ("ended", "retry")):
                 self.spool.remove([record])
             else:

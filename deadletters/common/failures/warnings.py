@@ -38,7 +38,7 @@ CAUGHT_WARNING = LetterWarning(
 WORKFLOW_SENT_WARNING = LetterWarning(
     WarningCode.WORKFLOW,
     "The task returned, so Celery has continued its workflow. Recovery runs the task without the later steps, which do "
-    "not get its new result. A worker with Deadletters 0.1.0 would repeat them.",
+    "not get its new result.",
 )
 WORKER_DIED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN,

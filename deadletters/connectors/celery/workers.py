@@ -42,7 +42,7 @@ class WorkerSummary:
 
     Attributes:
         live: The number of live workers.
-        uncounted: How many of them report no task counts, like those of version 0.1.0.
+        without_counts: How many of them report no task counts, which are optional in the protocol.
         warned: How many of them report warnings.
         build: The build that all of them run, or "" if they differ or report none.
         spooled: The most records that wait in one spool. Workers on one host share a spool, so a sum would be wrong.
@@ -55,7 +55,7 @@ class WorkerSummary:
     """
 
     live: int = 0
-    uncounted: int = 0
+    without_counts: int = 0
     last_seen_at: datetime | None = None
     warned: int = 0
     build: str = ""
@@ -82,7 +82,7 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
     min_build, max_build = Min("build", filter=IS_LIVE), Max("build", filter=IS_LIVE)
     totals = {
         "live": Count("pk", filter=IS_LIVE),
-        "uncounted": Count("pk", filter=IS_LIVE & Q(counts_sequence=None)),
+        "without_counts": Count("pk", filter=IS_LIVE & Q(counts_sequence=None)),
         "last_seen_at": Max("last_seen_at"),
         "warned": Count("pk", filter=HAS_WARNINGS),
         "build": Case(When(Exact(min_build, max_build), then=min_build), default=Value(""), output_field=TextField()),

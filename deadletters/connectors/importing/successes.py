@@ -21,7 +21,7 @@ class SuccessTimes(NamedTuple):
     """When a message last succeeded.
 
     Attributes:
-        unknown_call: The report had no digest, as those of 0.1.0 and 0.2.0.
+        unknown_call: The report had no digest.
         same_call: With the same type, queue and body, and without logging a problem.
         logged_problem: The same call logged a warning or an error, and returned.
     """

@@ -1,6 +1,6 @@
 """Refuse the requests of a worker that ignores the pace.
 
-Each web process keeps its own token buckets, so that a refusal writes nothing. The limits allow for older clients.
+Each web process keeps its own token buckets, so that a refusal writes nothing.
 """
 
 import threading
@@ -10,7 +10,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 REQUESTS_PER_SECOND = 3
-"""Up to version 0.2.0, a client claims after each upload of failures, which is twice a second."""
+"""This allows a worker to claim after each upload of failures, twice a second."""
 BURST = 100
 REQUESTS_PER_UPLOAD = 25
 """The claims with which a client slows down again after the outcome of a recovery."""
@@ -58,9 +58,8 @@ def reset(source: str, worker_id: UUID, endpoint: str) -> None:
 def allow_for_upload(source: str, body: bytes) -> None:
     """Allow the requests that follow an upload. It does not name its worker, so this applies to the whole source.
 
-    A client claims quickly after a record with a recovery's token. While it looks for the record that makes a batch
-    fail, it sends a heartbeat with each empty batch.
+    A client claims quickly after a record with a recovery's token.
     """
-    if b'"dlr_' in body or b'"record_id"' not in body:
+    if b'"dlr_' in body:
         with _lock:
             _upload_counts[source] += 1

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.utils.translation import gettext as _
 
-from deadletters.client.messaging.messages import CELERY_FORMAT, SIGNATURE_CHANGED
+from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.models import Disposition, ItemState, RecoveryItem, RecoveryStatus
 from queues.db import Row, fetch_all
 
@@ -41,7 +41,6 @@ class TypeCount:
     type: str
     target: str
     count: int
-    celery_tasks: int
 
 
 @dataclass(frozen=True)
@@ -100,8 +99,7 @@ def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
     """Count letters by source, type and target, largest count first."""
     sql = f"""
         SELECT l.source_table AS source, left(l.message_type, 500) AS type,
-               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500) AS target, count(*),
-               count(*) FILTER (WHERE l.origin ->> 'message_format' = '{CELERY_FORMAT}') AS celery_tasks
+               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500) AS target, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(limit)s
     """  # noqa: S608 - built from constants

@@ -12,13 +12,13 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.client.messaging.messages import EXPECTED_KEY, MOVES_CHECK, UNKNOWN_TASK
+from deadletters.client.messaging.messages import EXPECTED_KEY, UNKNOWN_TASK
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery.task_messages import MAX_LINKED_TASKS
 from deadletters.connectors.celery.task_queues import FAILED_ROUTE_SQL, load_routes
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, SourceWorker
+from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery.queries.preview import (
     DESTINATION_SQL,
     SIGNATURE_REFUSAL_SQL,
@@ -222,17 +222,6 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
     """  # noqa: S608 - built from constants
     rows = query_items(sql, run_id, moved=json.dumps(moved)) if moved else ()
     return Affected(count=sum(count for _, count in rows), names=[queue for queue, _ in rows[:MAX_NAMES]])
-
-
-def find_old_clients(type_counts: Sequence[TypeCount]) -> Affected:
-    """Find the Celery tasks of sources with a live worker that may move an argument without asking."""
-    workers = SourceWorker.objects.live().filter(source__in={row.source for row in type_counts})
-    old = set(workers.exclude(checks__contains=[MOVES_CHECK]).values_list("source", flat=True).distinct())
-    counts: Counter[_Lane] = Counter()
-    for row in type_counts:
-        if row.source in old and row.celery_tasks:
-            counts[_Lane(OUTBOX, f"{row.source}: {row.target}")] += row.celery_tasks
-    return _summarize(counts)
 
 
 def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:

@@ -317,11 +317,11 @@ class Operations(RuleBasedStateMachine):
         if is_reported:
             self.report([self.reports.pop()])
 
-    @rule(task_id=st.sampled_from("ab"), is_old_client=st.booleans())
-    def succeed_as_a_copy(self, task_id, is_old_client):
+    @rule(task_id=st.sampled_from("ab"), lacks_digest=st.booleans())
+    def succeed_as_a_copy(self, task_id, lacks_digest):
         """It is reported at once, because until then the dashboard cannot know that there is a copy."""
         letter_id = self.letter_ids["ab".index(task_id)]
-        digest = None if is_old_client else compute_message_digest("billing.charge", "default", f'"{task_id}"'.encode())
+        digest = None if lacks_digest else compute_message_digest("billing.charge", "default", f'"{task_id}"'.encode())
         self.report([record("success", id=task_id, digest=digest, succeeded_at=timezone.now().isoformat())])
         if letter_id not in self.worked:
             self.cancelled.add(letter_id)

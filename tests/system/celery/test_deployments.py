@@ -29,7 +29,8 @@ OTHERS = [
     Setup("gevent", "valkey", "newest", "redis", "sentry", "http"),
     Setup("solo", "classic", "newest", "redis", "otel"),
 ]
-VERSION_0_1_0 = "10e71619"
+OLDEST_CLIENT = "34b8d872"
+"""Version 0.3.0."""
 
 INTENDED = [{"user": 7, "news": True}]
 BOUND = ["original", "inserted", "reordered", "keyword_only", "locked", "autoretried"]
@@ -153,24 +154,21 @@ def test_each_worker_of_a_rolling_deployment_binds_the_call_for_itself(deploy, u
     assert get_calls(deployment, "release") == {"retried_elsewhere": [1], "reordered": [2]}
 
 
-def test_worker_of_0_1_0_keeps_recovering_and_its_letters_are_checked_later(deploy, user, tmp_path):
+def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy, user, tmp_path):
     archive, old = tmp_path / "old.zip", tmp_path / "old"
     paths = [f"deadletters/{name}" for name in ("__init__.py", "client", "common")]
-    if subprocess.run(["git", "archive", "-o", archive, VERSION_0_1_0, *paths], cwd=ROOT, check=False).returncode:
+    if subprocess.run(["git", "archive", "-o", archive, OLDEST_CLIENT, *paths], cwd=ROOT, check=False).returncode:
         skip_or_fail("This test needs the Git history")
     with ZipFile(archive) as files:
         files.extractall(old)
-    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}", "OLD_CLIENT": "1"})
+    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"})
     letters = fail(deployment, ["original", "inserted", "renamed"])
-    run_id = prepare(user=user, scope=Letters(ids=[letters["inserted"].pk]))
-    assert "old_client" in {risk.key for risk in build_preview(run_id).risks}
     deployment.fix()
     recover(deployment, user, ["original"])
 
     deployment.upgrade()
 
     eventually(SourceWorker.objects.live().exists, "the new worker reports")
-    assert "old_client" not in {risk.key for risk in build_preview(run_id).risks}
     assert recover_by_name(deployment, user, ["inserted", "renamed"])["renamed"].refusal
     assert get_calls(deployment) == {"original": INTENDED, "inserted": INTENDED}
 

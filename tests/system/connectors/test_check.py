@@ -96,7 +96,7 @@ def test_the_task_fails_causes_an_alert_and_can_be_recovered(service, lea, setti
         bootstrap.create_default_alert_rules()
         service.start_worker("cards,invoices")
         eventually(SourceWorker.objects.exists, "the worker is connected")
-        create_worker("billing", destinations=["cards"], checks=["signature"])  # An older client.
+        create_worker("billing", destinations=["cards"], checks=["signature"])  # It lacks the test task.
 
         assert service.check(timeout=TIMEOUT, PROTOCOL="1" if variant == "protocol 1" else "2") == {}
 
@@ -136,7 +136,7 @@ def test_the_command_is_no_worker_and_leaves_no_spool(service):
 @pytest.mark.parametrize(
     ("fields", "options", "expected"),
     [
-        ({"checks": []}, [], ("worker", "older client")),
+        ({"checks": []}, [], ("worker", "lack the test task")),
         ({"spool_id": ""}, [], ("worker", "spool")),
         ({}, ["--queue", "invoices"], ("worker", "cards")),
         ({}, [], ("task", "not connected")),  # The worker has just been killed.

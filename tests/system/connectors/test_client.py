@@ -847,7 +847,7 @@ def test_task_that_logs_errors_is_reported_first_and_the_last_heartbeats_report_
     assert TaskCount.objects.count() == 1_001
 
 
-def test_ending_or_retry_does_not_stay_in_the_spool_if_an_old_dashboard_refuses_it(start, proxy):
+def test_ending_or_retry_does_not_stay_in_the_spool_if_the_dashboard_refuses_it(start, proxy):
     service = start()
     proxy.after = lambda path, body: (200, body.replace(b'"stored"', b'"refused"'))
     service.capture.spool.add({"kind": "ended", "running_id": "1", "id": "1", "state": "SUCCESS"})

@@ -83,7 +83,7 @@ STORIES = {
     "later failure": ([QUEUED, success(2), error(3)], OPEN, {"done_before"}),
     "other arguments": ([QUEUED, success(2, body="[]")], OPEN, {"done_before", "in_flight"}),
     "other queue": ([death(1), success(2, queue="other")], OPEN, {"done_before", "may_have_run"}),
-    "old client": ([error(1), success(2, digest=None)], OPEN, {"done_before"}),
+    "no digest": ([error(1), success(2, digest=None)], OPEN, {"done_before"}),
     "redelivery logs an error": ([DIED, success(2, has_logged_problem=True)], OPEN, {"done_before", "may_have_run"}),
     "frozen task logs an error": ([DIED, LOGGED], OPEN, {"done_before", "may_have_run"}),
     "redelivery fails after a death": ([DIED, error(2)], OPEN, {"may_have_run"}),

@@ -128,7 +128,7 @@ def refuse(worker, recovery, code="signature_changed", **fields):
     worker.send(acknowledgement(recovery), refusal(recovery) | {"code": code, **fields})
 
 
-@pytest.mark.parametrize("fields", [{"build": "1"}, {}], ids=["client", "old client"])
+@pytest.mark.parametrize("fields", [{"build": "1"}, {}], ids=["named build", "unnamed build"])
 @pytest.mark.parametrize("is_rolling", [False, True])
 def test_policy_recovers_a_refused_letter_once_the_old_build_has_gone(policy, fields, is_rolling):
     old = deploy("1")

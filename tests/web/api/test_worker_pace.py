@@ -222,9 +222,6 @@ def test_bursts_of_released_clients_are_not_refused(clock):
     for (recovery,) in [worker.claim(limit=1) for _ in range(5)]:
         worker.send(receipt(recovery["token"]))
         assert worker.claim() == []
-    for _ in range(5):
-        worker.beat()
-        worker.send()
 
 
 def start_large_fleet(monkeypatch, workers_per_interval=1):
@@ -238,11 +235,11 @@ def start_large_fleet(monkeypatch, workers_per_interval=1):
 
 @pytest.mark.parametrize(("workers_per_interval", "seconds"), [(11, 20), (10, 40), (1, 60)])
 def test_heartbeats_slow_down_as_the_fleet_grows(monkeypatch, workers_per_interval, seconds):
-    poller, spare, older_client = start_large_fleet(monkeypatch, workers_per_interval)
+    poller, spare, unpaced = start_large_fleet(monkeypatch, workers_per_interval)
 
     assert spare.beat(follows_pace=True)["heartbeat_seconds"] == seconds
     assert poller.beat(follows_pace=True)["heartbeat_seconds"] == 20
-    assert older_client.beat()["heartbeat_seconds"] == 20
+    assert unpaced.beat()["heartbeat_seconds"] == 20
 
 
 def test_slow_heartbeat_keeps_a_worker_live_and_in_contact(monkeypatch):
@@ -270,13 +267,13 @@ def test_claim_is_not_taken_from_its_holder_between_slow_heartbeats(monkeypatch)
 
 
 def test_death_is_found_later_by_the_delay_of_the_heartbeat(monkeypatch):
-    poller, spare, older_client = start_large_fleet(monkeypatch)
+    poller, spare, unpaced = start_large_fleet(monkeypatch)
     spare.beat(follows_pace=True)
-    for worker in (spare, older_client):
+    for worker in (spare, unpaced):
         assert worker.send(failure(kind="running", worker_id=worker.id, id=worker.id)) == ["stored"]
     lost = DeadLetter.objects.values_list("origin__identity", flat=True)
 
     check_workers(6, poller.id, seconds=20)
-    assert set(lost.all()) == {older_client.id}
+    assert set(lost.all()) == {unpaced.id}
     check_workers(2, poller.id, seconds=20)
-    assert set(lost.all()) == {older_client.id, spare.id}
+    assert set(lost.all()) == {unpaced.id, spare.id}

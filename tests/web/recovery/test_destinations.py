@@ -228,7 +228,7 @@ def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, l
 
     notices = [notice.text for notice in select(response, "[data-destination-notice]")]
     assert any("Nobody consumes" in text for text in notices) is not is_consumed
-    assert any("too old" in text for text in notices)  # `dead_letters recover` prints these after it has sent.
+    assert any("move an argument" in text for text in notices)  # `dead_letters recover` prints these after it has sent.
     assert not select(response, "[data-destination] a")
 
 

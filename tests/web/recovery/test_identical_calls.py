@@ -477,7 +477,7 @@ def test_only_the_newest_call_of_another_client_runs(worker, operator):
     start_run(operator, LETTERS, NEWEST)
 
     assert {each["id"]: each["parameters"] for each in publish(worker)} == dict.fromkeys("cde", "user")
-    assert {risk.key for risk in risks}.isdisjoint({"old_client", "unchecked", "unnamed"})
+    assert {risk.key for risk in risks}.isdisjoint({"unchecked", "unnamed"})
 
 
 @pytest.mark.parametrize(("option", "value"), [("duplicates", "newest"), ("accept_logged_errors", True)])

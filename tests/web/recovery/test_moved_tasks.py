@@ -30,7 +30,7 @@ def test_only_a_changed_route_of_the_newest_worker_is_pointed_out(client, earlie
     assert bool(select(client.get(letter.get_absolute_url()), "[data-new-route]")) is is_moved
 
 
-def test_claim_for_a_chosen_queue_has_no_route_that_an_old_client_would_follow():
+def test_claim_for_a_chosen_queue_has_no_route():
     user, worker = create_user("lea", "Leads"), RemoteWorker()
     routing = {"exchange": "events", "routing_key": "report.due"}
     letter = worker.fail(properties={**routing, "priority": 3, "deadletters": {"routing": routing}})

@@ -33,7 +33,6 @@ def test_notice_ends_when_the_workers_restart_with_any_of_the_shown_options(page
     report_error(is_stopped=True)
     assert "mail.send" in get_text(select_one(page.get("/"), NOTICE))
     sources = page.get("/sources/")
-    assert bool(select(sources, f"[data-option={choice}] [data-needs-upgrade]")) == (choice != "opt-in")
 
     RemoteWorker().beat(counts_sequence=0, **copy_options(sources, f"[data-option={choice}]"))
 
@@ -53,17 +52,7 @@ def test_errors_without_an_exception_are_still_pointed_out(page):
     report_error({"without_exception": 1}, fail_on_logged_exception=True)
 
     assert select(page.get("/"), NOTICE)
-    assert not select(page.get("/sources/"), "[data-option=capture], [data-needs-upgrade]")
-
-
-@pytest.mark.parametrize(
-    ("status", "is_shown"),
-    [({}, True), ({"counts_sequence": 0}, False), ({"is_stopped": True}, False), ({"brokers": []}, False)],
-)
-def test_live_client_that_cannot_notice_logged_errors_is_pointed_out(page, status, is_shown):
-    RemoteWorker().beat(**{"brokers": ["redis://broker:6379/0"], **status})
-
-    assert bool(select(page.get("/"), NOTICE)) == is_shown
+    assert not select(page.get("/sources/"), "[data-option=capture]")
 
 
 def test_all_sources_take_one_query(django_assert_num_queries):

@@ -89,10 +89,10 @@ def test_line_for_a_connector_works_in_the_settings(page, settings):
 
 def test_worker_without_counts_is_pointed_out(page):
     RemoteWorker().beat(**TaskCounter().get_batch())
-    assert not select(page.get("/sources/"), "[data-uncounted]")
+    assert not select(page.get("/sources/"), "[data-without-counts]")
 
     RemoteWorker().beat()
-    assert select(page.get("/sources/"), "[data-uncounted]")
+    assert select(page.get("/sources/"), "[data-without-counts]")
 
 
 def test_page_and_api_show_the_most_frequent_tasks_masked(page):

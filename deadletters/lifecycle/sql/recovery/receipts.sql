@@ -138,7 +138,7 @@ BEGIN
            SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
                refusal_source = v_refusal ->> 'source', refusal_parameters = v_refusal ->> 'parameters',
                fits_by_name = v_refusal @> '{"fits_by_name": true}',
-               -- An older client does not name its build, but there may have been only one since the recovery began.
+               -- A worker need not name its build, but there may have been only one since the recovery began.
                refusal_build = coalesce(v_refusal ->> 'build', (
                    SELECT min(w.build) FROM jsonb_to_recordset(v_builds) AS w(source text, build text, live_until timestamptz)
                     WHERE w.source = v_refusal ->> 'source' AND w.live_until > t.issued_at

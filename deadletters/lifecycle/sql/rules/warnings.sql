@@ -68,7 +68,7 @@ BEGIN
             WHERE t.has_other_letter
            UNION ALL
            SELECT 'workflow', 'Celery has continued the workflow, so a recovery runs this task without the later steps. '
-                              'A worker without Deadletters 0.2.0 or later would repeat them.', NULL, NULL
+                              'A worker without Deadletters would repeat them.', NULL, NULL
             WHERE l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
               AND l.origin ? 'linked_tasks' AND strpos(l.metadata ->> 'headers', '"deadletters-workflow-sent"') > 0
            UNION ALL

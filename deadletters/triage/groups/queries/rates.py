@@ -82,7 +82,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     hours = [current - timedelta(hours=age) for age in range(task_counts.RETENTION // timedelta(hours=1))]
     hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
-    uncounted = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
+    without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
     counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in keys})
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
@@ -108,7 +108,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
             incident_failures=Sum("failed", filter=in_incident, default=0),
             logged_errors=Sum("logged_error"),
             later_successes=Sum(later, default=0),
-            is_partial=Q(source__in=uncounted) | Q(source__in=capped),
+            is_partial=Q(source__in=without_counts) | Q(source__in=capped),
         )
     )
     rates = {(values["source"], values["task"]): TaskRate(**values) for values in totals}

@@ -22,10 +22,9 @@ TIME_ZONE = "UTC"
 DATABASES = {"default": PROJECT["database"]}
 INSTALLED_APPS = ["django_celery_results"] if SETUP.backend.startswith("django") else []
 CAPTURE_OPTIONS = {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*", f"{__package__}.tasks.SoldOut"]}
-if "OLD_CLIENT" not in os.environ:
-    CAPTURE_OPTIONS["fail_on_logged_error"] = ["mail.*"]
-    if SETUP.is_remote:
-        CAPTURE_OPTIONS["allow_pickle"] = True
+CAPTURE_OPTIONS["fail_on_logged_error"] = ["mail.*"]
+if SETUP.is_remote:
+    CAPTURE_OPTIONS["allow_pickle"] = True
 CAPTURE_OPTIONS |= {name: value for name, value in PROJECT["changes"].items() if name.islower()}
 
 if SETUP.is_remote:
