@@ -36,16 +36,14 @@ class SpoolLocation:
         """Yield each spool that has the worker's source or app, and whether the worker owns it."""
         for path in filter(os.path.isdir, self.directory.parent.iterdir()):
             source, *hashes = path.name.split(".")
-            if len(hashes) == len(self.hashes):
-                app_hashes = {hashes[-1]}
-                changed_settings = sum(old != new for old, new in zip(hashes, self.hashes, strict=True))
-                is_same_deployment = changed_settings <= 1
-            else:  # Version 0.1.0 named a spool after its source, and left a file in it for each app.
-                app_hashes = {file.name.split("-")[1] for file in path.glob("worker-*")}
-                is_same_deployment = not hashes and app_hashes == {self.app_hash}
             has_same_source = source in (self.source, self.unknown_source)
-            if has_same_source or self.app_hash in app_hashes:
-                yield path, has_same_source and is_same_deployment
+            if has_same_source or self.app_hash in hashes:
+                yield path, has_same_source and self._is_same_deployment(hashes)
+
+    def _is_same_deployment(self, hashes: list[str]) -> bool:
+        if len(hashes) != len(self.hashes):
+            return False
+        return sum(old != new for old, new in zip(hashes, self.hashes, strict=True)) <= 1
 
 
 def hash_values(*values: object) -> str:

@@ -18,12 +18,12 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.entity import Queue
 
 from deadletters.client.messaging.brokers import connect_for_recovery, get_broker_addresses
-from deadletters.client.messaging.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
+from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.client.sending import recoveries
 from deadletters.client.sending.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import hash_values
-from deadletters.client.storage.spool import Record, group_records, read_own_file, scan_records, wrap_damaged
+from deadletters.client.storage.spool import Record, group_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors import Batch, ConnectorError, Redelivery, SourceKind
 from deadletters.connectors.celery.heartbeats import save_heartbeat
@@ -76,11 +76,7 @@ class CeleryConnector(WorkerConnector):
         yield from (
             (path, False) for path in own.parent.iterdir() if path.stem == own.stem or path.suffix == own.suffix
         )
-        # Version 0.1.0 wrote to the parent directory, where only the brokers of the failures tell projects apart.
-        if any(scan_records(own.parent)):
-            brokers = (_read_broker(own.parent / (name + suffix)) for name, suffix in scan_records(own.parent))
-            addresses = {None, *get_broker_addresses(current_app), *self.capture.options.broker_aliases}
-            yield own.parent, all(broker in addresses for broker in brokers)
+        yield own.parent, False  # Nothing says whose records these are, so they are only reported.
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
         self.capture.adopt_records()
@@ -176,12 +172,6 @@ def _use_database(problem: str = "The spool cannot be imported") -> Iterator[Non
     finally:
         with suppress(Error):
             connection.close()
-
-
-def _read_broker(path: Path) -> str | None:
-    with suppress(OSError, ValueError, TypeError, KeyError, RecursionError):
-        return str(json.loads(read_own_file(path))["properties"][ORIGINAL_PROPERTY]["broker"])
-    return None
 
 
 def _parse(record: Record) -> ParsedRecord:

@@ -347,20 +347,23 @@ def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery
     assert celery.count_unacknowledged() == 1
 
 
-@pytest.mark.parametrize("is_own", [True, False])
-def test_a_spool_of_version_0_1_0_is_imported_unless_it_names_another_broker(celery, is_own):
+def test_records_beside_the_spool_are_kept_and_reported_until_they_are_moved(celery):
     directory = celery.connector.capture.spool.directory
     celery.add_failures(1)
     (path,) = directory.iterdir()
     path = path.rename(directory.parent / path.name)
-    if not is_own:
-        path.write_text(path.read_text().replace("redis://", "amqp://"))
     connector = CeleryConnector("source", spool_dir=directory.parent)
 
     run_import(connector)
 
-    assert (DeadLetter.objects.exists(), path.exists()) == (is_own, not is_own)
-    assert connector.capture.uncertain_spools == ([] if is_own else [directory.parent])
+    assert not DeadLetter.objects.exists()
+    assert connector.capture.uncertain_spools == [directory.parent]
+
+    path.rename(directory / path.name)
+    run_import(connector)
+
+    assert DeadLetter.objects.exists()
+    assert connector.capture.uncertain_spools == []
 
 
 @pytest.mark.parametrize(

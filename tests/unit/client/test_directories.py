@@ -11,8 +11,6 @@ from deadletters.client.storage.spool import Spool
 
 TOKEN, OTHER_TOKEN, SHIPPING_TOKEN = f"dls_billing_{'0' * 48}", f"dls_billing_{'1' * 48}", f"dls_shipping_{'2' * 48}"
 ADOPTED, REPORTED, IGNORED = (True, False), (False, True), (False, False)
-MARKER, OTHER_MARKER = "worker-d71b34299035e853-da542ac6e832d89b", f"worker-{'0' * 16}-{'0' * 16}"
-"""Files that version 0.1.0 has left for the default app of `start`, and for another app."""
 
 
 def start(root, *, url="https://letters", token=TOKEN, name="shop", broker="redis://broker", queue="celery"):
@@ -54,23 +52,17 @@ def test_a_worker_adopts_the_spools_of_its_source_that_differ_in_one_setting(tmp
     assert len(list(tmp_path.glob("*/*.json"))) == 1
 
 
-@pytest.mark.parametrize(
-    ("name", "markers", "result"),
-    [
-        ("billing", [MARKER], ADOPTED),
-        (f"_{MARKER}", [MARKER], ADOPTED),
-        ("billing", [MARKER, OTHER_MARKER], REPORTED),
-        ("billing", [OTHER_MARKER], REPORTED),
-        ("shipping", [MARKER], REPORTED),
-        ("shipping", [OTHER_MARKER], IGNORED),
-    ],
-)
-def test_a_spool_of_version_0_1_0_is_adopted_if_only_this_app_has_used_it(tmp_path, name, markers, result):
-    Spool(tmp_path / name, 1_000).add({"kind": "failure"})
-    for marker in markers:
-        (tmp_path / name / marker).touch()
+@pytest.mark.parametrize("name", ["billing", "_worker-d71b34299035e853-da542ac6e832d89b"])
+def test_a_spool_without_settings_in_its_name_is_kept_and_reported(tmp_path, caplog, name):
+    spool = Spool(tmp_path / name, 1_000)
+    spool.add({"kind": "failure"})
+    files = list(spool.directory.iterdir())
+    capture = start(tmp_path)
 
-    assert adopt(start(tmp_path)) == result
+    assert adopt(capture) == REPORTED
+    assert list(spool.directory.iterdir()) == files
+    assert str(spool.directory) in caplog.text
+    assert str(capture.spool.directory) in caplog.text
 
 
 @pytest.mark.parametrize(("token", "result"), [(OTHER_TOKEN, ADOPTED), (SHIPPING_TOKEN, REPORTED)])
