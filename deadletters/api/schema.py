@@ -26,7 +26,7 @@ from deadletters.reports import shapes
 
 READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (*READ_ERRORS, 409, 411, 413, 415, 422)
-WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 429, 503)
+WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 426, 429, 503)
 
 _FIELD_CLASSES = {
     shapes.Boolean: serializers.BooleanField,

@@ -34,7 +34,7 @@ from rest_framework.serializers import (
 
 from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
-from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
+from deadletters.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
 from deadletters.base.requests import WAS_QUEUED, WAS_REFUSED, check_body
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
@@ -43,7 +43,7 @@ from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
-from deadletters.connectors.remote import admission, batches, claims, pace, throttle, tokens, upload_pace
+from deadletters.connectors.remote import admission, batches, claims, pace, throttle, tokens, upload_pace, versions
 from queues.conf import conf as queues_conf
 from queues.logs import get_logger
 
@@ -113,6 +113,10 @@ class WorkerEndpoint(Endpoint):
         if request.META.get(WAS_REFUSED):
             reception.record_overload(self.source)
 
+    @property
+    def is_python_client(self) -> bool:
+        return bool(self.request.headers.get("User-Agent") == versions.USER_AGENT)
+
     def handle_exception(self, exc: Exception) -> HttpResponse:
         if self.source and (isinstance(exc, admission.SourceBusy) or is_timeout(exc)):
             reception.record_overload(self.source)
@@ -126,6 +130,8 @@ class WorkerEndpoint(Endpoint):
         if isinstance(exc, throttle.TooFrequent):
             message = _("This worker makes requests too often. Send this one again later.")
             return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "too_frequent", message, seconds=1)
+        if isinstance(exc, versions.ClientTooOld):
+            return error_response(HTTPStatus.UPGRADE_REQUIRED, "client_too_old", versions.ADVICE)
         return super().handle_exception(exc)
 
 
@@ -288,6 +294,8 @@ class Claims(WorkerEndpoint):
         """Lease the source's recoveries for some destinations. The response does not wait for new ones."""
         types = {"destinations": list, "brokers": list, "limit": int, "has_broker": bool}
         data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
+        if self.is_python_client and "has_broker" not in data:
+            raise versions.ClientTooOld
         data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
         if data["limit"] < 1:
             raise ValidationError(_('"limit" must be at least 1'))
@@ -312,6 +320,10 @@ class Heartbeats(WorkerEndpoint):
         """Report that a worker is running. A field that is left out keeps its value."""
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         throttle.charge(source, status["worker_id"], "heartbeats")
+        if self.is_python_client and "follows_pace" not in status:
+            with statement_timeout(conf().page_timeout_seconds):
+                versions.report_refusal(source, status.get("name", ""))
+            raise versions.ClientTooOld
         with statement_timeout(conf().page_timeout_seconds):
             description_id = save_heartbeat(source, max_gap=pace.get_max_gap(), **status)
             should_claim, interval = pace.set_pace(

@@ -23,7 +23,7 @@ class ConnectorState(models.Model):
         last_import_at: When an import last ended without an error, even if it found nothing.
         last_message_at: When a failure was last stored.
         imported_count: The number of failures stored, excluding duplicates.
-        last_error: The masked error of the last failed import.
+        last_error: The masked error of the last failed import, or the reason why a remote worker was refused.
         has_backlog: The last import left failures in the source.
         warnings: Maps each current `Batch.warnings` sentence to the Unix time at which it was last reported.
         rules_digest: Identifies the `destinations` that have been applied to the connector's letters.

@@ -16,6 +16,7 @@ from deadletters.base.filters import SOURCES, STATUSES
 from deadletters.connectors import Connector
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.models import ConnectorState, DeadLetter, Reception, RecoveryRun, RecoveryStatus, RunState
 from deadletters.reports.health import Activity, Health
 from deadletters.triage.letters.queries.counts import count_by_source
@@ -145,7 +146,8 @@ def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]
     )
     for state in ConnectorState.objects.filter(name__in=list(connectors)):
         imported.add_metric([state.name], state.imported_count)
-        failing.add_metric([state.name], state.is_failing)
+        is_remote = isinstance(connectors[state.name], RemoteConnector)  # No import would ever end its error.
+        failing.add_metric([state.name], state.is_failing and not is_remote)
         if connectors[state.name].polls:
             last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
     yield from (imported, failing, last_import)

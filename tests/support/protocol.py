@@ -9,6 +9,7 @@ from django.db.models import F
 from django.test import Client
 from django.urls import reverse
 
+from deadletters.common.failures.warnings import LetterWarning
 from deadletters.connectors.celery import running
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, Poller, Reception, RemoteSource, SourceWorker, TaskDelivery
@@ -18,6 +19,11 @@ from queues.models import OutboxMessage
 def failure(**fields: Any) -> dict[str, Any]:
     defaults = {"type": "billing.charge", "id": "task-1", "destination": "default", "body": "{}", "error": "KeyError"}
     return {"record_id": uuid4().hex, "kind": "failure", **defaults, **fields}
+
+
+def with_warnings(*warnings: LetterWarning) -> dict[str, Any]:
+    """Return the fields of a failure that has these warnings."""
+    return {"warnings": [each.text for each in warnings], "warning_codes": [each.code for each in warnings]}
 
 
 def receipt(token: str, **fields: Any) -> dict[str, Any]:

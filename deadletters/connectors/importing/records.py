@@ -14,8 +14,7 @@ from itertools import zip_longest
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from deadletters import legacy_facts, legacy_warnings
-from deadletters.client.messaging.messages import CELERY_FORMAT
+from deadletters.client.messaging.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
@@ -29,6 +28,10 @@ from queues.core.outcomes import FailureReason
 
 MAX_WARNINGS = 20
 ENDED_STATES = ("SUCCESS", "FAILURE", "RETRY", "REVOKED", "IGNORED")
+INCOMPLETE_TASK_WARNING = LetterWarning(
+    WarningCode.OTHER,
+    "The worker's report of this task is incomplete. Read the error, because the task may have been revoked or lost.",
+)
 
 MESSAGE_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["type", "body", "body_base64", "id", "destination", "error", "failed_at", "build", "token"], str),
@@ -173,8 +176,11 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
 
 
 def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
-    values = legacy_facts.complete_record(read_fields(record, _FAILURE_FIELDS))
+    values = read_fields(record, _FAILURE_FIELDS)
     warnings = _read_warnings(values)
+    if _is_undeclared_task(values):
+        values["message_format"] = CELERY_FORMAT
+        warnings.append(INCOMPLETE_TASK_WARNING)
     # Some languages send every field that they know, as null.
     has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
@@ -201,12 +207,17 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     )
 
 
+def _is_undeclared_task(values: Mapping[str, Any]) -> bool:
+    """Return True if only the reserved property shows that a message is a task, whose rules must still apply."""
+    return "message_format" not in values and isinstance(values.get("properties", {}).get(ORIGINAL_PROPERTY), dict)
+
+
 def _read_warnings(values: Mapping[str, Any]) -> list[LetterWarning]:
     texts, codes = values.get("warnings", []), values.get("warning_codes", [])
     if not all(isinstance(text, str) for text in texts):
         raise ValueError("each warning must be a string")
     if not codes:
-        return [legacy_warnings.translate(text) for text in dict.fromkeys(texts)]
+        return [LetterWarning(WarningCode.OTHER, text) for text in dict.fromkeys(texts)]
     # Faulty codes are no reason to refuse a failure.
     return [LetterWarning(str(code), text or str(code)) for code, text in zip_longest(codes, texts)]
 

@@ -178,18 +178,16 @@ class Run:
         self.wait_until_visible(self.fleet.read_failures(), 60)
         self.sleep(10)
 
-    def measure_idle(self) -> float:
-        """Return the cores that the dashboard uses."""
+    def measure_idle(self) -> None:
         self.seed()
         meter = Meter(self)
         self.sleep(3 * HEARTBEAT_SECONDS)
-        cores = meter.report()
+        self.bench.check("dashboard", meter.report(), at_most=0.8, unit="cores")
         self.report_memory("memory")
         # Each queue is used once, because a worker polls faster after a recovery.
         delays = [self.time_recovery(queue) for queue in QUEUES]
         self.bench.report("from Recover to the broker", "s", list(map(Sample, delays)))
         self.bench.check("slowest recovery", max(delays), at_most=3, unit="s")
-        return cores
 
     def time_recovery(self, queue: str) -> float:
         """Return the seconds until a simulated worker has published a recovery."""

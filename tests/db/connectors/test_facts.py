@@ -83,15 +83,6 @@ def test_record_has_only_the_reason_that_it_states(name, reason):
     assert (message.reason, message.message_format) == (reason, "celery")
 
 
-def test_records_of_an_older_client_are_completed():
-    for name, (_label, reason, attempts, error) in OLD_FAILURES.items():
-        record = failure(error=f"{error}\nSoftTimeLimitExceeded", reason=reason, attempts=attempts)
-        task, other = parse_record(record | {"properties": {"deadletters": {}}}), parse_record(record)
-
-        assert (task.reason, task.failure_reason, task.message_format) == (name, reason, "celery")
-        assert (other.reason, other.message_format) == (reason, "")
-
-
 @pytest.mark.parametrize(("is_old", "reason"), [(True, "worker_lost"), (False, None)])
 def test_only_the_letters_of_an_older_archive_are_completed(sql, lead, is_old, reason):
     letter, other = (create_old_letter(*OLD_FAILURES["worker_lost"]) for _ in range(2))

@@ -162,7 +162,7 @@ def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy
     with ZipFile(archive) as files:
         files.extractall(old)
     deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"})
-    letters = fail(deployment, ["original", "inserted", "renamed"])
+    fail(deployment, ["original", "inserted", "renamed"])
     deployment.fix()
     recover(deployment, user, ["original"])
 

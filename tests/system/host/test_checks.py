@@ -19,7 +19,8 @@ from django.utils import translation
 from psycopg import IsolationLevel
 
 from deadletters.web.common.http import get_login_url, get_parent_page
-from queues.conf import DEFAULT_CELERY_QUEUES
+from queues.conf import DEFAULT_CELERY_QUEUES, conf
+from queues.core.exceptions import InvalidSetting
 
 urlpatterns = []
 DASHBOARD = path("ops/", include("deadletters.urls"))
@@ -64,6 +65,13 @@ def get_check_ids(**options):
     ]
     assert all(message.hint for message in messages)
     return {message.id for message in messages}
+
+
+def test_unknown_setting_is_named_in_an_error(settings):
+    settings.QUEUES = {**settings.QUEUES, "CLAIM_BATCH": 1}
+
+    with pytest.raises(InvalidSetting, match="CLAIM_BATCH"):
+        conf()
 
 
 @pytest.mark.slow

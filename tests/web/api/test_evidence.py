@@ -89,7 +89,7 @@ STORIES = {
     "redelivery fails after a death": ([DIED, error(2)], OPEN, {"may_have_run"}),
     "first copy may have charged": ([QUEUED, error(2, "may_have_run")], OPEN, {"may_have_run"}),
     "final failure": ([QUEUED, error(2)], OPEN, set()),
-    "old sentence": ([error(1, warnings=[OLD_STILL_QUEUED]), error(2)], OPEN, set()),
+    "no code": ([error(1, warnings=["It is still queued."]), error(2)], OPEN, {"other"}),
     "queued again": ([QUEUED, error(2), error(3, "in_flight")], OPEN, {"in_flight"}),
     "own retry": ([error(1, "sent_again"), error(2)], OPEN, {"sent_again"}),
     "unknown code": ([error(1, "notice"), error(2, warning_codes=[{}])], OPEN, {"other"}),

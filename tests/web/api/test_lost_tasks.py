@@ -22,7 +22,7 @@ from deadletters.erasure.services import erase_subject
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceToken, SourceWorker, TaskDelivery
 from deadletters.triage.letters import services
 from queues.db import fetch_value
-from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure, receipt
+from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure, receipt, with_warnings
 from tests.support.workers import eventually
 
 pytestmark = pytest.mark.django_db
@@ -36,7 +36,7 @@ def ago(minutes):
 
 
 def death(record_id="first", minutes=30, **fields):
-    defaults = {"source_reason": "worker_died", "worker": "celery@a", "warnings": [BROKER_HAS_TASK_WARNING.text]}
+    defaults = {"source_reason": "worker_died", "worker": "celery@a", **with_warnings(BROKER_HAS_TASK_WARNING)}
     return failure(**TASK | defaults | fields, record_id=record_id, failed_at=ago(minutes), error="The worker died.")
 
 
@@ -166,7 +166,7 @@ def test_letter_shows_its_worker_and_counts_each_death_once(worker, admin_client
 
 @pytest.mark.parametrize("reason", ["worker_died", "crash_loop"])
 def test_letter_is_never_automatic_even_if_the_worker_sends_no_warning(worker, reason):
-    worker.send(death(source_reason=reason, warnings=[]))
+    worker.send(death(source_reason=reason, **with_warnings()))
 
     sql = "SELECT restriction FROM deadletters_get_restriction(%s, now())"
     assert fetch_value(sql, [DeadLetter.objects.get().pk]) == "has_warnings"

@@ -130,7 +130,7 @@ def test_paused_recovery_is_not_claimed(worker, letter, kind, value):
 
 def test_recovery_waits_for_the_workers_of_its_broker(worker, colleague):
     worker.beat(brokers=["redis://a"])
-    recover(worker.fail(properties={"deadletters": {"broker": "redis://a"}}))
+    recover(worker.fail(message_format="celery", properties={"deadletters": {"broker": "redis://a"}}))
 
     pass_time(LEASE, colleague)
     assert colleague.claim(brokers=["redis://b"]) == []

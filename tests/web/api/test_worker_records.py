@@ -29,7 +29,7 @@ pytestmark = pytest.mark.django_db
 
 TASK_BODY = '[[42], {"order": 7}, {}]'
 TASK_HEADERS = {"task": "billing.charge", "id": "task-1"}
-TASK = {"body": TASK_BODY, "headers": TASK_HEADERS, "properties": {"deadletters": {}}, "is_rejected": True}
+TASK = {"body": TASK_BODY, "headers": TASK_HEADERS, "message_format": "celery", "is_rejected": True}
 ODD_VALUES = [
     True,
     None,
@@ -253,14 +253,14 @@ def test_remote_worker_gains_no_trust_from_the_facts_that_it_states(worker, impo
     import_task()
     before = DeadLetter.objects.values().get()
 
-    letter = worker.fail(**TASK, message_format="celery", source_reason="rejected", side="broker", label="RabbitMQ")
+    letter = worker.fail(**TASK, source_reason="rejected", side="broker", label="RabbitMQ")
 
     assert (letter.source_table, letter.source_reason, letter.origin["side"]) == ("billing", "rejected", "worker")
     assert DeadLetter.objects.values().get(pk=before["dead_letter_id"]) == before
 
 
 def test_only_celery_letters_have_the_edit_rules_of_celery(worker):
-    task, other = worker.fail(body=TASK_BODY, properties={"deadletters": {}}), worker.fail(id="2", body=TASK_BODY)
+    task, other = worker.fail(body=TASK_BODY, message_format="celery"), worker.fail(id="2", body=TASK_BODY)
     chained = '[[], {}, {"chain": [{"task": "other"}]}]'
 
     check_task_edit(other, TASK_BODY, chained)

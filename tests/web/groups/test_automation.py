@@ -18,7 +18,7 @@ from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
-from tests.support.protocol import RemoteWorker
+from tests.support.protocol import RemoteWorker, with_warnings
 from tests.support.scheduling import create_grouped_letter, refreshed, scan
 
 pytestmark = pytest.mark.django_db
@@ -81,7 +81,7 @@ def test_prefilled_policy_matches_a_letter_of_a_queue(lead, fields):
 def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypatch):
     worker = RemoteWorker()
     worker.fail(id="other group", error="OSError")
-    worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
+    worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
     DeadLetter.objects.filter(pk=worker.fail(id="held").pk).update(recovery_status=2, operator_disposition=2)
     RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", is_automatic=False)
     url = get_offers(lead, worker.fail())[0]
@@ -97,7 +97,7 @@ def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypat
 
 def test_summary_of_a_policy_without_recoveries_counts_the_letters_that_it_gives_up(lead):
     worker = RemoteWorker()
-    worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
+    worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
     url = get_offers(lead, worker.fail())[0]
 
     summary = summarize(lead, url, **COOLDOWN, max_recoveries="0", exhausted_action="give_up")
@@ -208,10 +208,10 @@ def test_prefilled_cooldowns_outlast_a_night_without_receipts(lead):
 
 def test_summary_counts_the_letters_that_lack_only_the_declaration(lead):
     worker = RemoteWorker()
-    worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
+    worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
     worker.fail(id="killed", source_reason="worker_died", error="it died")
     worker.fail(id="other warning", warnings=["Read this."])
-    worker.fail(id="other error", error="OSError", warnings=[CAUGHT_WARNING.text])
+    worker.fail(id="other error", error="OSError", **with_warnings(CAUGHT_WARNING))
     url = get_offers(lead, worker.fail())[0]
 
     assert "2 open letters that it now leaves out" in summarize(lead, url)

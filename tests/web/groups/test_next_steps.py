@@ -12,7 +12,7 @@ from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import create_group, submit_action
 from tests.support.html import get_form_data, get_links, get_text, select
-from tests.support.protocol import RemoteWorker
+from tests.support.protocol import RemoteWorker, with_warnings
 from tests.support.scheduling import refreshed
 from tests.support.urls import get_url
 
@@ -42,7 +42,7 @@ def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
         cooldown_seconds=3_600,
     )
     scheduled = [worker.fail(id="first"), worker.fail(id="second", type="billing.refund")]
-    warned = worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
+    warned = worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
 
     response = open_group(page)
 

@@ -19,18 +19,18 @@ from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.html import get_form_data, select
-from tests.support.protocol import RemoteWorker, acknowledgement, failure
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, with_warnings
 from tests.support.runs import item_counts, start_run
 from tests.support.urls import get_url
 
 LETTERS = Matching(filters=LetterFilter(type="billing.charge"))
 NOT_OPTED_IN = {
     "source_reason": "recovery_logged_error",
-    "warnings": [RECOVERY_LOGGED_WARNING.text],
+    **with_warnings(RECOVERY_LOGGED_WARNING),
     "error": "OSError",
 }
-OPTED_IN = {"source_reason": "error_logged", "warnings": [CAUGHT_WARNING.text, WORKFLOW_SENT_WARNING.text]}
-EXCEPTION = {"source_reason": "exception_logged", "warnings": [CAUGHT_WARNING.text], "error": "OSError"}
+OPTED_IN = {"source_reason": "error_logged", **with_warnings(CAUGHT_WARNING, WORKFLOW_SENT_WARNING)}
+EXCEPTION = {"source_reason": "exception_logged", **with_warnings(CAUGHT_WARNING), "error": "OSError"}
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page,
         ({"error": "OSError"}, EXCEPTION, False, 1),
         (EXCEPTION, EXCEPTION | {"error": "KeyError"}, False, 1),
         ({}, OPTED_IN, True, 1),
-        (OPTED_IN, {**OPTED_IN, "warnings": [RESENT_WARNING.text]}, False, 1),
+        (OPTED_IN, {**OPTED_IN, **with_warnings(RESENT_WARNING)}, False, 1),
         ({}, NOT_OPTED_IN, False, 1),
         (NOT_OPTED_IN, NOT_OPTED_IN, False, 1),
     ],
