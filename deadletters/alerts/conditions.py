@@ -178,7 +178,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
         _get_unmuted_letters(rule, now)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False, dead_lettered_at__lt=cutoff)
-        .filter(last_event__isnull=False)  # Otherwise the letter has been held since before an upgrade.
+        .filter(last_event__isnull=False)  # Otherwise no transition has held it, as when SQL inserted it.
         .order_by("hold_reason")  # Only the index of the system's holds fits this ordering.
     )
     counts = GroupCount.objects.filter(recovery_status=RecoveryStatus.HELD, n__gt=0)

@@ -23,11 +23,6 @@ SELECT c.channel, failure.*
        (SELECT created_at AS undelivered_since, scheduled_for AS retry_at, NULL::uuid AS letter_id FROM wh_outbox
          WHERE stream_id = c.stream_id AND processed_at IS NULL AND error IS NOT NULL LIMIT 1)
        UNION ALL
-       -- Earlier versions queued notifications without a stream.
-       (SELECT created_at, scheduled_for, NULL FROM wh_outbox
-         WHERE coalesce(destination, '') = %(prefix)s || c.channel AND stream_id IS NULL AND processed_at IS NULL
-           AND error IS NOT NULL LIMIT 1)
-       UNION ALL
        (SELECT l.first_dead_lettered_at, NULL, l.dead_letter_id
           FROM (SELECT * FROM wh_dead_letters WHERE left(message_type, {TYPE_PREFIX}) = %(type)s
                  ORDER BY dead_lettered_at DESC LIMIT {MAX_LETTERS}) l

@@ -170,7 +170,7 @@ _FIELD_LABELS = {
     "type": gettext_lazy("type"),
     "suffix": gettext_lazy("end of the token"),
     "grace_hours": gettext_lazy("hours until older tokens expire"),
-    "muted_until_count": gettext_lazy("muted until letter count"),  # In entries of version 0.1.0.
+    "muted_until_count": gettext_lazy("muted until letter count"),  # Only in entries, which never change.
 }
 _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,

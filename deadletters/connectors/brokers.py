@@ -57,17 +57,6 @@ class BrokerConnector(Connector):
         """Return a stored letter's route under the present options, after `rules_digest` has changed."""
         return self.apply_rules(route, dead_letter_queue, headers)
 
-    def rebuild_route(
-        self,
-        destination: str,
-        queue: str,  # noqa: ARG002 - for subclasses
-        warnings: Sequence[str],  # noqa: ARG002
-        headers: Mapping[str, Any],  # noqa: ARG002
-        properties: Mapping[str, Any],  # noqa: ARG002
-    ) -> Route:
-        """Return the route of a letter of version 0.1.0, which stored only a destination. Do not ask the broker."""
-        return Route.load(None, destination)
-
 
 def _are_names(values: object) -> bool:
     return isinstance(values, list | tuple) and all(isinstance(value, str) and value for value in values)

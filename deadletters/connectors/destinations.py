@@ -6,6 +6,7 @@ has changed: by the next import, before a run's snapshot, and before a letter is
 
 import json
 from collections.abc import Collection
+from typing import Any
 from uuid import UUID
 
 from django.db import transaction
@@ -14,7 +15,6 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters import legacy_warnings
 from deadletters.audit.log import Actor
 from deadletters.base.exceptions import field_error
 from deadletters.client.messaging.messages import MOVES_CHECK
@@ -54,34 +54,37 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     """Update the `COLUMNS` of a letter that can be routed, in memory. A `choice` of "" removes one."""
     if letter.origin is None or letter.recovery_status in _SENT_STATUSES or not letter.is_routable:
         return
-    origin, connector = dict(letter.origin), get_connectors().get(letter.source_table)
-    route = Route.load(origin.get("route"), letter.destination)
+    connector = get_connectors().get(letter.source_table)
+    route = Route.load(letter.origin.get("route"), letter.destination)
     warnings = letter.warnings or []
     if isinstance(connector, BrokerConnector) and route.rules_digest != connector.rules_digest:
-        metadata, queue = json.loads(letter.metadata), origin.get("imported_from", "")
+        metadata, queue = json.loads(letter.metadata), letter.origin.get("imported_from", "")
         headers, properties = (typed_json.decode(metadata.get(name, {})) for name in ("headers", "properties"))
-        if "route" not in origin and queue in connector.queues:
-            texts = [warning["text"] for warning in warnings]
-            route = connector.rebuild_route(route.imported, queue, texts, headers, properties)
-            route = route._replace(imported=letter.destination or "")
         previous_doubt, route = route.doubt, connector.update_route(route, queue, headers, properties)
         if route.doubt != previous_doubt:
-            warnings = [each for each in warnings if each["code"] != WarningCode.ROUTE]
+            warnings = _remove_route_warnings(warnings)
     elif choice is None:
         return
     if choice is not None:
         route = route._replace(chosen=choice)
 
-    if route.destination != route.imported:
-        warnings = [each for each in warnings if not legacy_warnings.names_destination(each["text"])]
-    others = [each for each in warnings if each["code"] != WarningCode.ROUTE]
-    if route.doubt and not route.warnings:
-        warnings = others
-    elif warnings == others:
-        warnings = [*(each._asdict() | {"since": timezone.now().isoformat()} for each in route.warnings), *others]
-    letter.warnings = warnings or None
-    letter.origin = origin | {"route": route.as_json()}
+    letter.warnings = _update_route_warnings(warnings, route) or None
+    letter.origin = letter.origin | {"route": route.as_json()}
     letter.destination = Route(**letter.origin["route"]).destination
+
+
+def _update_route_warnings(warnings: list[dict[str, Any]], route: Route) -> list[dict[str, Any]]:
+    """Remove the warning about a doubt that is settled, or add the warning about a doubt that is not."""
+    others = _remove_route_warnings(warnings)
+    if route.doubt and not route.warnings:
+        return others
+    if warnings != others:
+        return warnings
+    return [*(each._asdict() | {"since": timezone.now().isoformat()} for each in route.warnings), *others]
+
+
+def _remove_route_warnings(warnings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    return [each for each in warnings if each["code"] != WarningCode.ROUTE]
 
 
 def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:

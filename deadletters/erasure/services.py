@@ -166,7 +166,6 @@ def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]
     return {
         "digest": erased.get_digests(mentions.type, mentions.id)[0],
         "actor_id": actor.id,
-        "sources": None,
         "can_reveal": get_allowed_sources(user, permissions.REVEAL).is_all,
     }
 

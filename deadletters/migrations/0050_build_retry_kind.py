@@ -13,7 +13,7 @@ UPDATE deadletters_recovery_runs
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deadletters", "0001_squashed_0048")]
+    dependencies = [("deadletters", "0049_convert_old_data")]
 
     operations = [
         migrations.RemoveConstraint("recoveryrun", "deadletters_recovery_runs_state_and_kind_valid"),

@@ -1,6 +1,5 @@
 """Erasures of subjects."""
 
-from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models.functions import Now
 
@@ -13,7 +12,6 @@ class Erasure(models.Model):
     Attributes:
         digest: The keyed hash of the subject. See `deadletters.contents.subjects.erased`.
         key_id: Identifies the key of that hash, without revealing it.
-        sources: NULL, unless version 0.1.0 has erased the subject from only these sources.
         can_reveal: The user could reveal masked values, and so may learn where the ID still occurs.
         step, position: The name of the current step, and the last key that it has processed.
         batch_size: The rows in the step's next batch, if a larger batch has timed out.
@@ -25,7 +23,6 @@ class Erasure(models.Model):
     digest = models.CharField(max_length=64)
     key_id = models.CharField(max_length=16)
     actor_id = models.TextField()
-    sources = ArrayField(models.TextField(), null=True)
     can_reveal = models.BooleanField()
     started_at = models.DateTimeField(db_default=Now())
     advanced_at = models.DateTimeField(db_default=Now())

@@ -151,7 +151,7 @@ class GroupFingerprint(models.Model):
     """Maps a fingerprint to its group. A group has several after a merge or a fingerprint upgrade.
 
     Attributes:
-        site: `Fingerprint.site`. NULL for earlier versions, and until `groups.refingerprint` has checked it.
+        site: `Fingerprint.site`. NULL for other versions, and until `groups.refingerprint` has checked it.
         replaces: The fingerprints from whose groups it has inherited triage.
         is_revised: The rules may now give its letters other values, and `groups.refingerprint` has yet to move them.
     """

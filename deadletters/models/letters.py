@@ -28,10 +28,8 @@ OWNER_PREFIX = 200
 EARLIEST_TIME = TIMESTAMP_RANGE[0]
 """No letter is older. A query that has no other lower limit needs this one to use `wh_dead_letters_newest`."""
 
-HAS_OUTDATED_FINGERPRINT = (
-    Q(error_fingerprint_version=1, fingerprint_checked_at=None)
-    | Q(Q(error_text=None) | Q(error_text__regex=r"^\s*$"), error_fingerprint_version=2)
-    | Q(error_fingerprint_version=3)
+HAS_OUTDATED_FINGERPRINT = Q(error_fingerprint_version=1, fingerprint_checked_at=None) | Q(
+    Q(error_text=None) | Q(error_text__regex=r"^\s*$"), error_fingerprint_version=2
 )
 """The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `fingerprints.sql`."""
 
@@ -388,7 +386,7 @@ class DeadLetter(models.Model):
                 fields=["held_by_group", "dead_letter_id"],
                 condition=Q(held_by_group__isnull=False),
             ),
-            # For the task that replaces the fingerprints of SQL clients and of earlier releases.
+            # For the task that replaces the fingerprints of SQL clients.
             models.Index(
                 name="wh_dead_letters_refingerprint",
                 fields=["error_fingerprint_version", "error_fingerprint"],

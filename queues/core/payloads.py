@@ -315,7 +315,7 @@ def _approximate(value: Any) -> Any:
 
 
 def build_placeholder(size: int) -> str:
-    """Return the jsonb text for a payload that is stored only as bytes. Earlier versions added a "preview"."""
+    """Return the jsonb text for a payload that is stored only as bytes."""
     return json.dumps({PLACEHOLDER_KEY: f"stored as {size:,} raw bytes"})
 
 

@@ -169,7 +169,7 @@ def _prepare(projection: Projection, perspective: Perspective, subscribed: set[s
 
 
 def adopt_subscriptions() -> None:
-    """Create the perspectives that version 0.2.0 or a SQL client has subscribed. Earlier events are not replayed."""
+    """Create the perspectives that a SQL client has subscribed. Earlier events are not replayed."""
     unknown = PerspectiveSubscription.objects.exclude(perspective_name__in=Perspective.objects.values("key"))
     for key, subscribed_at in unknown.values_list("perspective_name").annotate(Min("created_at")):
         types = unknown.filter(perspective_name=key).values("event_type")

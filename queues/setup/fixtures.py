@@ -32,7 +32,7 @@ def suspend_triggers(parameter: str, *models: type[Model]) -> None:
 
 def _advance_position(*, instance: WorkRow | StoredEvent, raw: bool, using: str, **_: Any) -> None:
     """Order new messages after the loaded ones. `loaddata` only resets the sequences of primary keys."""
-    if raw and isinstance(instance.position, int):  # Events in older dumps have none.
+    if raw and isinstance(instance.position, int):  # A fixture may leave it out.
         with connections[using].cursor() as cursor:
             cursor.execute(
                 "SELECT setval(name, greatest(nextval(name), %s)) FROM pg_get_serial_sequence(%s, 'position') name",

@@ -4,19 +4,14 @@ The digest covers unmasked values, so it would confirm a guessed secret. Never s
 """
 
 import json
-from collections.abc import Collection, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any
-from uuid import UUID
 
-from django.db import transaction
-
-from deadletters.client.messaging.messages import ARGUMENT_HEADERS, CELERY_FORMAT
+from deadletters.client.messaging.messages import ARGUMENT_HEADERS
 from deadletters.common import typed_json
-from deadletters.connectors.celery.task_messages import TaskMessage, read_task
+from deadletters.connectors.celery.task_messages import TaskMessage
 from deadletters.contents.payloads.celery_tasks import PROTOCOL_HEADERS
-from deadletters.models import DeadLetter
 
 # Any other header belongs to the application, and may change what the task does.
 _IGNORED_HEADERS = (
@@ -101,28 +96,3 @@ def _remove_ids(signature: Any, *, is_in_later_chord: bool = False) -> Any:
             for name, value in kwargs.items()
         }
     return {**signature, "options": options, "kwargs": kwargs}
-
-
-def add_missing_digests(letter_ids: Collection[UUID]) -> set[UUID]:
-    """Give a digest to those of the letters that an earlier release has stored. Return the ones that were locked."""
-    letters = DeadLetter.objects.filter(origin__message_format=CELERY_FORMAT).exclude(origin__has_key="call")
-    locked = set()
-    for letter_id in letters.unrecovered().filter(pk__in=letter_ids).values_list("pk", flat=True):
-        row = DeadLetter.objects.filter(pk=letter_id)
-        with transaction.atomic():
-            columns = ("origin", "metadata", "envelope_raw", "edited_version")
-            if not (letter := row.only(*columns).select_for_update(skip_locked=True).first()):
-                locked.add(letter_id)
-                continue
-            original = letter.payloads.filter(version=1).first() if letter.edited_version else letter
-            if original is None or original.envelope_raw is None:
-                continue
-            body, digest = bytes(original.envelope_raw), None
-            with suppress(AttributeError, LookupError, RecursionError, TypeError, ValueError):  # Damaged metadata.
-                metadata = json.loads(letter.metadata)
-                headers, properties = (typed_json.decode(metadata[key]) for key in ("headers", "properties"))
-                task = read_task(body, headers, properties, is_for_celery=True)
-                digest = compute_digest(task, body, headers) if task else None
-            if digest:
-                row.update(origin={**(letter.origin or {}), "call": digest})
-    return locked

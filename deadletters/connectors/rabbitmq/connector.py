@@ -12,7 +12,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from functools import cached_property
 from hashlib import sha256
 from ssl import CERT_REQUIRED
 from typing import Any, NamedTuple
@@ -30,7 +30,6 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
-from deadletters import legacy_warnings
 from deadletters.client.messaging.messages import (
     ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
@@ -281,18 +280,6 @@ class RabbitMQConnector(BrokerConnector):
         except (OSError, AMQPError) as error:
             raise ConnectorError(self._describe_error(error)) from error
 
-    def rebuild_route(
-        self,
-        destination: str,
-        queue: str,
-        warnings: Sequence[str],
-        headers: Mapping[str, Any],
-        properties: Mapping[str, Any],
-    ) -> Route:
-        count_consumers = partial(legacy_warnings.count_consumers, warnings, destination)
-        diagnosis = diagnose(headers, queue, count_consumers, self.queues)
-        return _build_route(diagnosis, headers, properties, properties.get("routing_keys", ()))
-
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
         """Yield the messages that are in the queues now. The queues take turns, so that a backlog delays no other.
 
@@ -448,7 +435,7 @@ class RabbitMQConnector(BrokerConnector):
             keys = diagnosis.routing_keys or keys
             headers.pop(ROUTING_HEADER, None)
         diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
-        if "routing_keys" not in properties:  # The letter comes from a file or an earlier version.
+        if "routing_keys" not in properties:  # The letter has no planned route, as when it comes from a file.
             keys, properties["expiration"] = keys or diagnosis.routing_keys, diagnosis.expiration
         if task_id := get_task_id(headers, message.body, properties):
             # These headers also override the fields in the body of a protocol 1 task.

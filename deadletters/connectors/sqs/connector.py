@@ -12,7 +12,6 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
 
-from deadletters import legacy_warnings
 from deadletters.client.messaging.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
@@ -150,17 +149,6 @@ class SQSConnector(BrokerConnector):
         is_incomplete = is_empty and int(state.get("ApproximateNumberOfMessagesNotVisible", 0)) > 0
         if warnings or is_incomplete:
             yield Batch(warnings=warnings, is_incomplete=is_incomplete)
-
-    def rebuild_route(
-        self,
-        destination: str,
-        queue: str,  # noqa: ARG002 - part of the interface
-        warnings: Sequence[str],
-        headers: Mapping[str, Any],
-        properties: Mapping[str, Any],
-    ) -> Route:
-        sources = [destination] if legacy_warnings.was_source_guessed(warnings) else []
-        return _build_route(headers, _get_source_queue(properties), sources)._replace(doubt="")
 
     def _find_route(
         self,

@@ -19,7 +19,7 @@ from deadletters.connectors.frameworks.reports import get_text
 from queues.core.outcomes import Terminal
 
 WRAPPER = "wrapper"
-"""The property that says how the message was wrapped. Letters of version 0.2.0 lack it, and are still wrapped."""
+"""The property that says how the message was wrapped. Without it, as in a file import, it may still be wrapped."""
 NO_EVENT_REASON = "Lambda's record does not contain the event. For a stream, it gives only the position of the batch."
 
 _HEADERS_ATTRIBUTE = "NServiceBus.AmazonSQS.Headers"

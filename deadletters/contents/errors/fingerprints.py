@@ -1,13 +1,15 @@
 """Compute the fingerprint that decides which failure group a dead letter belongs to.
 
 Fingerprints are computed from the stored error text rather than from the exception, so the same rules apply to
-letters written by other languages. A stored fingerprint has one of these versions:
+letters written by other languages. A letter's fingerprint has one of these versions:
 
-1. The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with `VERSION`.
-2. A hash of the cause and reason, which SQL computes for letters without an error text.
-3. The rules of release 0.1.0.
-4. The rules in this package. Changing them requires a new `VERSION`, which regroups every letter. If a change
-   affects only some errors, a migration sets `GroupFingerprint.is_revised` for those instead.
+- 1: The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with `VERSION`.
+- 2: A hash of the cause and reason, which SQL computes for letters without an error text.
+- 4: The rules in this package.
+
+Changing these rules requires a new `VERSION`, which regroups every letter. The fingerprints of a retired version stay
+with their groups, for earlier failures. If a change affects only some errors, a migration sets
+`GroupFingerprint.is_revised` for those instead.
 """
 
 import json
@@ -31,6 +33,7 @@ from queues.masking.text import mask_text
 SQL_VERSION = 1
 CAUSE_VERSION = 2
 VERSION = 4
+VERSIONS_IN_USE = (SQL_VERSION, CAUSE_VERSION, VERSION)
 
 CUSTOM_KEY = "error_fingerprint"
 """The failure detail with which a handler chooses the group: `with attributed(error_fingerprint="bank-down")`."""
@@ -197,11 +200,6 @@ def _build_title(exception: ParsedException, code: str, codes: Sequence[str], in
     if exception.type and invalid_field:
         title += f" ({invalid_field})"
     return title or normalize_message(exception.message).text
-
-
-def cause_fingerprint(cause: str, reason: int) -> str:
-    """Return the version 2 fingerprint of a letter without an error text. Must match `fingerprints.sql`."""
-    return _hash(f"cause:{cause}:{reason}")
 
 
 def _get_signature(exception: ParsedException) -> str:

@@ -67,8 +67,7 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
         failed_at = finding.failed_at.replace(microsecond=finding.failed_at.microsecond or 999_999)
         for subject in finding.subjects:
             for erasure in [*unverifiable, *(each for each in matching if each.digest in digests[subject])]:
-                is_in_scope = erasure.sources is None or finding.source in erasure.sources
-                if is_in_scope and failed_at <= erasure.started_at:
+                if failed_at <= erasure.started_at:
                     result[finding.letter_id, subject] = erasure
     return result
 

@@ -85,7 +85,7 @@ class MFAAdapter(DefaultMFAAdapter):  # type: ignore[misc]  # allauth is untyped
     """Decides who has a second factor, and keeps users from removing one that is required."""
 
     def is_mfa_enabled(self, user: Any, types: Any = None) -> bool:
-        """Ignore recovery codes without an app, which an earlier version could leave. Sign-in never asks for them."""
+        """Recovery codes without an app are not a second factor, because sign-in never asks for them."""
         has_app = super().is_mfa_enabled(user, [Authenticator.Type.TOTP])
         return bool(has_app and (types is None or super().is_mfa_enabled(user, types)))
 

@@ -56,14 +56,7 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
     elif existing and not is_provisional:
         target = existing
     else:
-        target = source
-        if source.fingerprints.filter(version=VERSION, is_revised=False).exists():
-            target = copy(source)
-            target.group_id = uuid4()
-            target.first_seen_at = target.last_seen_at = sample.dead_lettered_at
-        target.sample_letter_id, target.message_type = sample.pk, sample.message_type
-        target.save()
-        rollup.describe_group(target)
+        target = _take_over_or_copy(source, sample)
 
     row.group, row.site = target, new.site
     if old_version != SQL_VERSION:  # Unrelated errors share such a fingerprint.
@@ -72,12 +65,7 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
     if target != source:
         _copy_triage(source, target)
     if existing and existing != target:
-        if is_provisional and existing.state == GroupState.NEW:
-            existing.state, existing.state_at = target.state, target.state_at
-            existing.fixed_in_generation, existing.fixed_sources = target.fixed_in_generation, target.fixed_sources
-            _check_for_regression(new_key)
-        _copy_triage(existing, target)
-        replace_group(existing, target)
+        _absorb(existing, target, new_key, is_provisional=is_provisional)
     if existing and target.held_at:
         apply.enqueue_group_update(target.pk)
     return target
@@ -93,6 +81,29 @@ def replace_group(group: FailureGroup, successor: FailureGroup) -> None:
     successor.last_seen_at = max(successor.last_seen_at, group.last_seen_at)
     group.delete()
     regrouping.save_regrouped(successor)
+
+
+def _take_over_or_copy(source: FailureGroup, sample: DeadLetter) -> FailureGroup:
+    """Return `source`, or a copy if another successor has taken it over. The group gets `sample` as its sample."""
+    target = source
+    if source.fingerprints.filter(version=VERSION, is_revised=False).exists():
+        target = copy(source)
+        target.group_id = uuid4()
+        target.first_seen_at = target.last_seen_at = sample.dead_lettered_at
+    target.sample_letter_id, target.message_type = sample.pk, sample.message_type
+    target.save()
+    rollup.describe_group(target)
+    return target
+
+
+def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *, is_provisional: bool) -> None:
+    """Replace the group that a fingerprint already had with `target`, which gets its triage."""
+    if is_provisional and existing.state == GroupState.NEW:  # Nobody has chosen this state, so it must not prevail.
+        existing.state, existing.state_at = target.state, target.state_at
+        existing.fixed_in_generation, existing.fixed_sources = target.fixed_in_generation, target.fixed_sources
+        _check_for_regression(key)
+    _copy_triage(existing, target)
+    replace_group(existing, target)
 
 
 def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new_key: FingerprintKey) -> None:

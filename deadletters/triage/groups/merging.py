@@ -21,6 +21,7 @@ from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
 from deadletters.base.rights import get_allowed_sources
+from deadletters.contents.errors.fingerprints import VERSIONS_IN_USE
 from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
 from deadletters.triage.groups import regrouping, rollup
@@ -76,8 +77,8 @@ def merge_groups(
     _authorize_decisions(user, groups.values())
     if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
         raise StaleChange
-    # The fingerprints of release 0.1.0 stay with their groups, but have no letters.
-    if GroupFingerprint.objects.filter(group__in=group_ids).exclude(version=3).count() > MAX_FINGERPRINTS:
+    # The fingerprints of retired versions stay with their groups, but have no letters.
+    if GroupFingerprint.objects.filter(group__in=group_ids, version__in=VERSIONS_IN_USE).count() > MAX_FINGERPRINTS:
         message = _("A group can have at most %(limit)s fingerprints.") % {"limit": MAX_FINGERPRINTS}
         raise ValidationError(message, code="too_many_fingerprints")
 

@@ -1,7 +1,7 @@
 """Replace outdated fingerprints, and find the predecessors of new ones, so that no letter escapes its group's triage.
 
-A fingerprint is outdated if SQL or an earlier release computed it. No policy recovers a letter while it waits for
-either step; see `awaits_group` in `policies.sql`.
+A fingerprint is outdated if SQL computed it, or if its rules were revised. No policy recovers a letter while it waits
+for either step; see `awaits_group` in `policies.sql`.
 """
 
 import time
@@ -14,14 +14,12 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Exists, F, OuterRef, Q, QuerySet, Subquery
+from django.db.models import F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
-from django.utils import timezone
 
 from deadletters.audit.log import Actor
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, SQL_VERSION, VERSION, Fingerprint, compute_fingerprint
-from deadletters.contents.errors.previous import list_previous_values
 from deadletters.contents.payloads.secrets import LazySecrets
 from deadletters.contents.subjects import holds
 from deadletters.lifecycle.policies.decisions import apply_policies
@@ -37,7 +35,6 @@ from deadletters.models import (
 from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT, HAS_UNPARSED_ERROR
 from deadletters.triage.groups import inheritance, regrouping, rollup, shared_holds
 from deadletters.triage.groups.queries.lookup import FingerprintKey
-from deadletters.triage.groups.queries.mutes import HasMute
 from queues.db import fetch_all, uuid_array
 
 BATCH_SIZE = 200
@@ -103,7 +100,7 @@ def refingerprint(limit: int = 50_000) -> int:
 
 
 def parse_errors(letter_ids: Sequence[UUID] | None = None) -> None:
-    """Store the error class and code of letters that SQL or an earlier release wrote, for up to `PARSE_SECONDS`.
+    """Store the error class and code of letters that have none yet, for up to `PARSE_SECONDS`.
 
     Without `letter_ids`, closed letters are left out, because no policy applies to them.
     """
@@ -286,7 +283,7 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
     group = inheritance.lock_group((new.value, new.version))
     if not group or not unchecked.exists():
         return
-    if (old_key := _find_upgraded(letter, new)) and (source := inheritance.lock_group(old_key)):
+    if (old_key := _find_upgraded(new)) and (source := inheritance.lock_group(old_key)):
         was_held = group.is_held
         group = inheritance.inherit(source, old_key, new, letter)
         _copy_source_history([letter], old_key, new)
@@ -301,21 +298,7 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
             shared_holds.hold_with(group, sibling, Actor(name="grouping"))
 
 
-def _find_upgraded(letter: Any, new: Fingerprint) -> FingerprintKey | None:
+def _find_upgraded(new: Fingerprint) -> FingerprintKey | None:
     """Return a fingerprint of the upgraded group of which a new failure is a part, if there is one."""
-    groups = FailureGroup.objects.filter(upgraded_at__isnull=False)
-    if not groups.exists():
-        return None
-    keys = GroupFingerprint.objects.order_by("-group__last_seen_at").values_list("fingerprint", "version")
-    if key := keys.filter(site=new.site, group__upgraded_at__gt=Now() - UPGRADE_PERIOD).first():
-        return key
-    # Another task or error code is another error, unless a decision from before the upgrade covers it.
-    groups = groups.filter(
-        ~Exists(GroupFingerprint.objects.filter(group=OuterRef("pk"), version=VERSION))
-        | Q(held_at__lt=F("upgraded_at"))
-        | Q(HasMute(timezone.now()), ~Q(muted_at__gt=F("upgraded_at")))
-    )
-    values = list_previous_values(
-        letter.error_text, cause=letter.cause or "", reason=letter.failure_reason, custom_key=letter.custom_key
-    )
-    return keys.filter(fingerprint__in=values, version__lt=VERSION, group__in=groups).first()
+    at_site = GroupFingerprint.objects.filter(site=new.site, group__upgraded_at__gt=Now() - UPGRADE_PERIOD)
+    return at_site.order_by("-group__last_seen_at").values_list("fingerprint", "version").first()

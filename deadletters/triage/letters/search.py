@@ -20,7 +20,6 @@ from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import Exact
 
 from deadletters.common.text import escape_controls, make_storable
-from deadletters.connectors.celery.calls import add_missing_digests
 from deadletters.contents.errors.error_lines import get_error_line, mask_error_line, mask_other_error_lines
 from deadletters.contents.payloads.attributes import ROOTS, extract_attributes
 from deadletters.contents.payloads.letters import get_view_version, mask_letter, read_letters
@@ -180,9 +179,8 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
-    complete = built.keys() - add_missing_digests(built)
     with transaction.atomic():
-        unchanged &= set(entries.filter(pk__in=complete).select_for_update(skip_locked=True))
+        unchanged &= set(entries.filter(pk__in=list(built)).select_for_update(skip_locked=True))
         # An upsert is much faster than the CASE expression of bulk_update().
         LetterSearchEntry.objects.bulk_create(
             [built[letter_id] for letter_id, _reset_at in unchanged],

@@ -458,9 +458,8 @@ def test_late_report_of_an_earlier_failure_does_not_bring_the_subject_back(lead,
     [
         lambda: hold(subject_type="order", subject_id="42"),
         lambda: Erasure.objects.update(key_id="lost", digest="unknown"),
-        lambda: Erasure.objects.update(sources=["wh_inbox"]),
     ],
-    ids=["held", "lost key", "other source"],
+    ids=["held", "lost key"],
 )
 def test_late_report_is_kept_unless_the_erasure_would_have_deleted_it(lead, settings, change):
     memory = configure_memory_connector(settings, SUBJECT_RULES=[{"subject": "order", "id": "body.order_id"}])
@@ -552,7 +551,7 @@ def test_purge_keeps_the_exception_type_and_cleans_a_merged_group(lead):
     assert unmerge_group(group_id=merged.pk, user=lead).title
 
 
-def test_cleanup_replaces_the_sample_of_a_letter_that_an_older_version_purged():
+def test_cleanup_replaces_the_sample_of_a_letter_that_no_longer_exists():
     FailureGroup.objects.create(group_id=uuid4(), sample_letter_id=uuid4(), title=NAME, sample_message=NAME)
 
     rollup.cleanup()

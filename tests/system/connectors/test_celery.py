@@ -292,7 +292,7 @@ def test_a_task_of_another_broker_is_refused_until_that_broker_is_named_as_an_al
     assert celery.take_redelivered() == bodies
 
 
-def test_a_letter_that_an_earlier_version_stored_can_be_recovered(celery, lea):
+def test_a_letter_with_few_properties_can_be_recovered(celery, lea):
     bodies = celery.add_failures(1)
     (letter,) = import_from_source()
     metadata = json.loads(letter.metadata)

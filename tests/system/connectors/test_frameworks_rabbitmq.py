@@ -133,7 +133,7 @@ def test_dramatiq_message_is_retried_in_the_chosen_queue(shop, lea):
     assert [each.occurrence_count for each in shop.import_letters(queue=shop.other_queue)] == [2]
 
 
-def test_expired_dramatiq_letter_of_an_earlier_version_starts_afresh(shop, lea):
+def test_expired_dramatiq_letter_from_a_file_starts_afresh(shop, lea):
     queue = shop.topology.work
     body = json.dumps(DRAMATIQ | {"queue_name": queue}).encode()
     store_messages(get_connector("source"), [build_message(body=body, type=queue, destination=queue)])

@@ -18,7 +18,7 @@ from tests.unit.connectors.test_rabbitmq_headers import NSERVICEBUS
 pytestmark = pytest.mark.slow
 
 HEADERS_ATTRIBUTE = "NServiceBus.AmazonSQS.Headers"
-any_version = pytest.mark.parametrize("is_old", [False, True], ids=["new letter", "letter of 0.2.0"])
+any_form = pytest.mark.parametrize("is_wrapped", [False, True], ids=["unwrapped", "still wrapped"])
 
 
 def send(sqs, body, attributes=None, *, url=None, **request):
@@ -26,9 +26,9 @@ def send(sqs, body, attributes=None, *, url=None, **request):
     sqs.client.send_message(QueueUrl=url or sqs.dead_letter_url, MessageBody=body, MessageAttributes=typed, **request)
 
 
-def add_letter(sqs, body, attributes=None, *, is_old=False):
-    """Import a message. Version 0.2.0 stored it as it was."""
-    if is_old:
+def add_letter(sqs, body, attributes=None, *, is_wrapped=False):
+    """Import a message, or store it as it is, like an import from a file."""
+    if is_wrapped:
         message = build_message(body=body.encode(), headers=attributes or {}, type=sqs.queue, destination=sqs.queue)
         store_messages(get_connector("source"), [message])
     else:
@@ -56,17 +56,17 @@ def assert_reopened():
     ]
 
 
-@any_version
+@any_form
 @pytest.mark.parametrize("via", ["sqs", "sns", "eventbridge"])
-def test_recovery_of_a_lambda_record_sends_the_exact_event(sqs, lea, via, is_old):
-    letter = add_letter(sqs, build_lambda_record(via=via), is_old=is_old)
+def test_recovery_of_a_lambda_record_sends_the_exact_event(sqs, lea, via, is_wrapped):
+    letter = add_letter(sqs, build_lambda_record(via=via), is_wrapped=is_wrapped)
 
     assert recover(sqs, letter, lea)[0] == EVENT
 
 
-@any_version
-def test_edited_lambda_event_is_sent(sqs, lea, is_old):
-    letter = add_letter(sqs, build_lambda_record('{"coupon": "old"}'), is_old=is_old)
+@any_form
+def test_edited_lambda_event_is_sent(sqs, lea, is_wrapped):
+    letter = add_letter(sqs, build_lambda_record('{"coupon": "old"}'), is_wrapped=is_wrapped)
 
     replace_text(letter, lea, '"old"', '"new"')
 
@@ -105,7 +105,7 @@ def test_lambda_record_of_a_stream_cannot_be_recovered(sqs):
 
 
 def test_old_lambda_record_of_a_stream_is_not_sent(sqs, lea):
-    letter = recover_and_drain(add_letter(sqs, build_lambda_record(None), is_old=True), lea)
+    letter = recover_and_drain(add_letter(sqs, build_lambda_record(None), is_wrapped=True), lea)
 
     assert (letter.recovery_status, sqs.consume()) == (RecoveryStatus.HELD, [])
 
@@ -114,9 +114,9 @@ def encode(fields):
     return b64encode(json.dumps(fields).encode()).decode()
 
 
-@any_version
-def test_dramatiq_message_starts_afresh(sqs, lea, is_old):
-    body, attributes = recover(sqs, add_letter(sqs, encode(DRAMATIQ), is_old=is_old), lea)
+@any_form
+def test_dramatiq_message_starts_afresh(sqs, lea, is_wrapped):
+    body, attributes = recover(sqs, add_letter(sqs, encode(DRAMATIQ), is_wrapped=is_wrapped), lea)
 
     sent = json.loads(b64decode(body))
     assert sent["message_timestamp"] > DRAMATIQ["message_timestamp"]
@@ -172,11 +172,11 @@ def unwrap_for_nservicebus(body, attributes):
     return b64decode(envelope["Body"]).decode(), envelope["Headers"]
 
 
-@any_version
+@any_form
 @pytest.mark.parametrize("has_envelope", [True, False])
-def test_nservicebus_message_is_sent_without_its_failure(sqs, lea, has_envelope, is_old):
+def test_nservicebus_message_is_sent_without_its_failure(sqs, lea, has_envelope, is_wrapped):
     headers = NSERVICEBUS | {"NServiceBus.MessageId": "m1", "NServiceBus.FailedQ": sqs.queue}
-    letter = add_letter(sqs, *wrap_for_nservicebus(EVENT, headers, has_envelope=has_envelope), is_old=is_old)
+    letter = add_letter(sqs, *wrap_for_nservicebus(EVENT, headers, has_envelope=has_envelope), is_wrapped=is_wrapped)
 
     sent, attributes = recover(sqs, letter, lea)
 

@@ -5,10 +5,9 @@ from itertools import permutations
 from uuid import uuid4
 
 import pytest
-from django.db import connection, transaction
+from django.db import transaction
 from django.utils import timezone
 
-from deadletters import legacy_warnings
 from deadletters.base.filters.selection import Letters
 from deadletters.common.digests import compute_message_digest
 from deadletters.connectors.importing.storage import store_messages
@@ -26,7 +25,6 @@ pytestmark = pytest.mark.django_db
 BODY, HEADERS = "[[42], {}, {}]", {"task": "billing.charge", "id": "task-1"}
 START = timezone.now() - timedelta(minutes=30)
 DEAD_LETTER_COPY = {"kind": "copy"}
-OLD_STILL_QUEUED = "The worker did not remove this task from the broker, which may deliver it again."
 
 
 def at(minute):
@@ -192,24 +190,6 @@ def test_truncation_keeps_every_code(worker):
 
     assert get_state() == (OPEN, {"other", "workflow", "has_copy"})
     assert len(DeadLetter.objects.get().warnings) < 25
-
-
-def test_sentences_of_an_old_process_survive_a_failure_and_still_block_once_converted(worker, monkeypatch):
-    monkeypatch.setattr(legacy_warnings, "BATCH_SIZE", 2)
-    sentences = {"task-1": OLD_STILL_QUEUED, "b": "Its original routing key was not recorded.", "c": "Read this."}
-    for name, text in sentences.items():
-        letter = worker.fail(id=name)
-        DeadLetter.objects.filter(pk=letter.pk).update(origin=letter.origin | {"warnings": [text]})
-    worker.fail(id="c")
-
-    legacy_warnings.convert_letters(connection)
-
-    warnings = [warning for letter in DeadLetter.objects.order_by("pk") for warning in letter.get_warning_details()]
-    assert [(each.code, each.warning_class) for each in warnings] == [
-        ("in_flight", "wait"),
-        ("may_not_return", "person"),
-        ("other", "person"),
-    ]
 
 
 @pytest.mark.parametrize("state", ["REVOKED", "IGNORED", "RETRY"])

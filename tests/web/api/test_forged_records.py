@@ -8,15 +8,12 @@ import msgpack
 import pytest
 from django.contrib.auth.models import Permission
 from django.core.management import call_command
-from django.db import connection
-from django.db.models.expressions import RawSQL
 from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.connectors import SourceKind
-from deadletters.connectors.importing.stored_tasks import read_stored_tasks
 from deadletters.lifecycle.policies.apply import process_updates
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.simulate import Effect, PolicyChange, apply_change, simulate
@@ -213,16 +210,6 @@ def test_worker_with_the_database_is_believed_about_a_pickle(settings):
     letter = memory.add(body=b"\x80", **PICKLE | {"decoded": [[], {}, {"chain": [REFUND]}]})
 
     assert letter.origin["linked_tasks"] == [["billing.refund", "payments"]]
-
-
-def test_letters_of_the_previous_version_are_read_again(worker):
-    records = [task("billing.refund"), task(task_id="2", chain=[REFUND]), task(task_id="3") | PICKLE, task(task_id="4")]
-    letters = [worker.fail(**record) for record in records]
-    DeadLetter.objects.update(message_type="mail.send", origin=RawSQL("origin - 'linked_tasks' - 'is_unchecked'", []))
-
-    read_stored_tasks(connection)
-
-    assert list(map(recover_by_policy, letters)) == ["manual_policy", "linked_task", "linked_task", "sent"]
 
 
 @pytest.mark.parametrize("holds", [False, True])

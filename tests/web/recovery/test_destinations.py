@@ -5,10 +5,8 @@ import json
 import pytest
 from django.core.exceptions import ImproperlyConfigured, PermissionDenied, ValidationError
 from django.core.management import CommandError, call_command
-from django.db import connection
 from django.db.models.fields.json import KT
 
-from deadletters import legacy_warnings
 from deadletters.base.filters.selection import Letters
 from deadletters.connectors.base import Route
 from deadletters.connectors.destinations import refresh
@@ -35,12 +33,6 @@ BROKERS = {
     "rabbitmq": ("deadletters.connectors.rabbitmq.RabbitMQConnector", {"url": "amqp://127.0.0.1:1//"}),
     "sqs": ("deadletters.connectors.sqs.SQSConnector", {}),
 }
-OLD_REASON = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
-OLD_SQS_REASON = "SQS did not report its source queue, and no destination is configured for its dead-letter queue."
-OLD_WARNING = 'It failed in "shipping", but the configured destination is "old".'
-OLD_SQS_WARNING = 'Recovery sends this message to "old", but it may have failed elsewhere.'
-REJECTED = {"x-death": [{"queue": "shipping", "reason": "rejected"}]}
-SPRING = {"x-exception-message": "No", "x-original-exchange": "", "x-original-routingKey": "shipping"}
 
 
 @pytest.fixture
@@ -65,41 +57,31 @@ def configure(settings):
     return configure
 
 
-def add_letter(destination=None, warnings=(), **fields):
-    """Store a letter without a route, as version 0.1.0 did."""
+def add_letter(destination=None, **fields):
+    """Store a letter that failed in `destination`, unless it has another `route`."""
+    fields.setdefault("route", Route(failed_in=destination or ""))
     message = build_message(destination=destination, imported_from="errors", **fields)
-    letters = DeadLetter.objects.filter(pk=store_messages(get_connector("source"), [message])[0].dead_letter_id)
-    letters.update(origin=letters.get().origin | {"warnings": warnings})
-    legacy_warnings.convert_letters(connection)
-    return letters.get()
+    return DeadLetter.objects.get(pk=store_messages(get_connector("source"), [message])[0].dead_letter_id)
 
 
 def get_sent():
     return [row for (row,) in OutboxMessage.objects.order_by("position").values_list(KT("event_data__destination"))]
 
 
+@pytest.mark.parametrize("broker", BROKERS)
 @pytest.mark.parametrize(
-    ("broker", "fields", "expected"),
+    ("fields", "expected"),
     [
-        ("rabbitmq", {"unrecoverable_reason": OLD_REASON}, ["new"]),
-        ("rabbitmq", {"unrecoverable_reason": "Its AMQP properties could not be decoded."}, []),
-        ("rabbitmq", {"destination": "old"}, ["new"]),
-        ("rabbitmq", {"destination": "shipping", "headers": REJECTED}, ["shipping"]),
-        ("rabbitmq", {"destination": "old", "headers": REJECTED, "warnings": [OLD_WARNING]}, ["shipping"]),
-        ("rabbitmq", {"destination": "old", "headers": SPRING, "warnings": [OLD_WARNING]}, ["shipping"]),
-        ("rabbitmq", {"headers": {"type": "ship.Pack"}}, ["by-type"]),
-        ("rabbitmq", {"headers": {"team": b"7"}}, ["by-header"]),
-        ("sqs", {"destination": "new", "warnings": [OLD_SQS_WARNING]}, []),
-        ("sqs", {"unrecoverable_reason": OLD_SQS_REASON}, ["new"]),
-        ("sqs", {"destination": "old", "headers": {"type": "ship.Pack"}}, ["by-type"]),
-        (
-            "sqs",
-            {"destination": "old", "properties": {"DeadLetterQueueSourceArn": "a:b"}, "warnings": [OLD_SQS_WARNING]},
-            ["b"],
-        ),
+        ({}, ["new"]),
+        ({"unrecoverable_reason": "Its AMQP properties could not be decoded."}, []),
+        ({"destination": "old", "route": Route(configured="old")}, ["new"]),
+        ({"destination": "shipping"}, ["shipping"]),
+        ({"destination": "shipping", "route": None}, ["shipping"]),
+        ({"route": Route(type="ship.Pack")}, ["by-type"]),
+        ({"headers": {"team": b"7"}}, ["by-header"]),
     ],
 )
-def test_old_letter_goes_where_it_failed_or_else_by_the_current_rules(configure, operator, broker, fields, expected):
+def test_letter_goes_where_it_failed_or_else_by_the_current_rules(configure, operator, broker, fields, expected):
     letter = add_letter(**fields)
     rules = [{"type": "ship.*", "queue": "by-type"}, {"headers": {"team": "7"}, "queue": "by-header"}, {"queue": "new"}]
     configure(rules, broker)
@@ -141,7 +123,7 @@ def test_nothing_goes_to_another_queue_than_was_shown(configure, page, operator)
 
 
 def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client, lea):
-    letter = add_letter("shipping", headers=REJECTED)
+    letter = add_letter("shipping")
     client.force_login(lea)
     url = get_url("letter_destination", letter)
 
@@ -155,8 +137,8 @@ def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client,
 
 
 def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, client, lea, operator):
-    letters = [add_letter(), add_letter("shipping", headers=REJECTED), add_letter(unrecoverable_reason="A part.")]
-    held = add_letter("shipping", headers=REJECTED)
+    letters = [add_letter(), add_letter("shipping"), add_letter(unrecoverable_reason="A part.")]
+    held = add_letter("shipping")
     services.change_letter(dead_letter_id=held.pk, user=lea, action="hold")
     run = RecoveryRun.objects.get(pk=runs.prepare(user=lea, scope=Letters(ids=[each.pk for each in [*letters, held]])))
     client.force_login(lea)
@@ -242,7 +224,7 @@ def test_refused_choice_names_the_action(lea):
 
 @pytest.mark.parametrize(("code", "hold_reason"), [("terminal", None), ("operator", "refused")])
 def test_corrected_configuration_releases_a_letter_that_the_broker_refused(configure, operator, code, hold_reason):
-    letter = add_letter("old")
+    letter = add_letter("old", route=Route(configured="old"))
     configure([{"queue": "old"}])
     services.recover(dead_letter_id=letter.pk, user=operator)
     OutboxMessage.objects.all().delete()

@@ -29,7 +29,6 @@ from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries.preview import count_identical_calls
 from deadletters.recovery.queries.runs import get_run
 from deadletters.recovery.waits import get_wait
-from deadletters.triage.letters import search
 from deadletters.triage.letters import services as letter_services
 from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.services import change_letter
@@ -153,14 +152,10 @@ def test_only_the_tasks_among_inbox_messages_are_calls(operator, headers, count)
     assert count_identical(operator) == count
 
 
-def test_indexing_recognizes_an_old_letter_by_its_original_and_an_edit_makes_another_call(worker, operator):
+def test_edit_makes_another_call_until_the_original_is_restored(worker, operator):
     letter, *_ = add(worker, "abc")
     payload = encode_bytes(b"[[43], {}, {}]", limits=conf().payload_limits())
     save_version(letter.pk, Actor(name="lea"), "", letter.row_version, payload=payload)
-    execute("UPDATE wh_dead_letters SET origin = origin - 'call' WHERE origin ->> 'identity' <> 'c'")
-    assert count_identical(operator) == 0
-
-    search.update_index()
     assert count_identical(operator) == 2
 
     save_version(letter.pk, Actor(name="lea"), "", letter.row_version + 1, restore=1)

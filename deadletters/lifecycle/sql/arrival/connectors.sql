@@ -184,8 +184,6 @@ BEGIN
                                ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
-                        -- A process of version 0.2.0 may have written these.
-                        || jsonb_strip_nulls(jsonb_build_object('warnings', l.origin -> 'warnings'))
                         || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
                                 ELSE '{}' END

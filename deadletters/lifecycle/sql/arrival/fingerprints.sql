@@ -22,7 +22,7 @@ $$;
 CREATE FUNCTION deadletters_error_fingerprint_version() RETURNS smallint
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$ SELECT 1::smallint $$;
 
--- Version 2, for letters without an error text. Must match `cause_fingerprint` in Python.
+-- Version 2, for letters without an error text.
 CREATE FUNCTION deadletters_cause_fingerprint(p_cause text, p_reason integer) RETURNS varchar
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT left(encode(sha256(convert_to(
@@ -32,7 +32,7 @@ $$;
 -- Returns true if a letter's fingerprint is about to be replaced. Must match `HAS_OUTDATED_FINGERPRINT` in Python.
 CREATE FUNCTION deadletters_is_outdated(p_version smallint, p_checked_at timestamptz, p_error text) RETURNS boolean
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT p_version = 1 AND p_checked_at IS NULL OR p_version = 2 AND (p_error IS NULL OR p_error ~ '^\s*$') OR p_version = 3
+    SELECT p_version = 1 AND p_checked_at IS NULL OR p_version = 2 AND (p_error IS NULL OR p_error ~ '^\s*$')
 $$;
 
 -- Ensure that every letter has a fingerprint and a version. A fingerprint without a version is treated as version 1.

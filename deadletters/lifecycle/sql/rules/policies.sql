@@ -71,7 +71,7 @@ LANGUAGE sql STABLE AS $$
                THEN 'awaits_build'
            WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
            -- A new fingerprint may yet inherit a hold, or the triage of an upgraded group. See triage/groups/refingerprint.py.
-           WHEN l.error_fingerprint_version > 3
+           WHEN l.error_fingerprint_version > 2
                 AND (EXISTS (SELECT FROM deadletters_failure_groups h
                               WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
                      OR EXISTS (SELECT FROM deadletters_failure_groups u WHERE u.upgraded_at IS NOT NULL))
@@ -261,7 +261,7 @@ BEGIN
     RETURN EXISTS (
         SELECT FROM wh_dead_letters l
           LEFT JOIN LATERAL deadletters_get_policy(l) p ON true
-         WHERE l.dead_letter_id = p_letter AND (l.origin IS NULL OR l.cause = 'imported')
+         WHERE l.dead_letter_id = p_letter
            AND (p.is_automatic AND (p.max_recoveries > 0 OR NOT p_needs_recoveries)
                 OR l.cause = 'no_handler' AND p.is_opted_out IS NOT TRUE));
 END $$;
@@ -313,9 +313,7 @@ BEGIN
                d.error_class, d.error_code, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.
                greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz,
-                        CASE d.last_event WHEN 'withdraw' THEN d.last_recovery_at END), p_policies) p
-               -- An imported letter has another cause only if version 0.1.0 failed to send it. An operator must look at that.
-               ON d.origin IS NULL OR d.cause = 'imported'
+                        CASE d.last_event WHEN 'withdraw' THEN d.last_recovery_at END), p_policies) p ON true
     LOOP
         dead_letter_id := l.dead_letter_id;
         policy_id := l.policy_id;

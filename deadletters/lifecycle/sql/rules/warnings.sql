@@ -8,7 +8,7 @@
 -- Returns false for a letter that certainly has no warnings. PostgreSQL inlines it, which saves a call for most letters.
 CREATE FUNCTION deadletters_may_have_warnings(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT (p_letter.warnings IS NOT NULL OR p_letter.recoveries_total > 0 OR p_letter.reopened_at IS NOT NULL
-            OR p_letter.source_reason = 'task_interrupted' OR p_letter.origin ? 'warnings') IS TRUE
+            OR p_letter.source_reason = 'task_interrupted') IS TRUE
 $$;
 
 -- Returns whether the message of a token may have reached its consumer, who has not reported on it.
@@ -48,9 +48,6 @@ BEGIN
                   WHEN 'route' THEN l.origin #> '{route, chosen}' IS NULL OR l.origin ->> 'side' = 'worker'
                                     AND l.origin #> '{route, chosen}' = l.origin #> '{route, imported}'
                   ELSE true END
-           UNION ALL
-           -- A process of version 0.2.0 has written these.
-           SELECT 'other', sentence, NULL, NULL FROM jsonb_array_elements_text(l.origin -> 'warnings') AS sentence
            UNION ALL
            SELECT 'other', 'An attempt was interrupted, and its outcome is unknown. It may have done some or all of its work.',
                   (SELECT max(o.dead_lettered_at) FROM deadletters_occurrences o

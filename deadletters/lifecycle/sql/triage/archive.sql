@@ -74,9 +74,6 @@ BEGIN
        FROM jsonb_array_elements(p_line -> 'deadletters_subjects') r;
     PERFORM deadletters_restore_row('deadletters_occurrences', r - 'id', p_columns)
        FROM jsonb_array_elements(p_line -> 'deadletters_occurrences') r ORDER BY r -> 'id';
-    -- Version 0.1.0 kept only the subjects of the latest failure.
-    PERFORM deadletters_write_subjects(jsonb_build_array(r))
-       FROM jsonb_array_elements(p_line -> 'deadletters_occurrences') r ORDER BY r -> 'id';
     PERFORM deadletters_restore_row('deadletters_recovery_tokens', r - 'id', p_columns)
        FROM jsonb_array_elements(p_line -> 'deadletters_recovery_tokens') r ORDER BY r -> 'id';
     FOR v_row IN SELECT r FROM jsonb_array_elements(p_line -> 'deadletters_notes') r ORDER BY r -> 'id' LOOP

@@ -35,9 +35,8 @@ CREATE VIEW deadletters_possibly_held AS
        AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > l.error_fingerprint_version)
     UNION ALL
     SELECT l.dead_letter_id FROM wh_dead_letters l
-     WHERE l.error_fingerprint_version > 3 AND EXISTS (
-           SELECT FROM deadletters_held_fingerprints f
-            WHERE f.version = 3 OR EXISTS (SELECT FROM deadletters_failure_groups g WHERE g.upgraded_at IS NOT NULL))
+     WHERE l.error_fingerprint_version > 2 AND EXISTS (SELECT FROM deadletters_held_fingerprints)
+       AND EXISTS (SELECT FROM deadletters_failure_groups g WHERE g.upgraded_at IS NOT NULL)
        AND (SELECT f.site FROM deadletters_group_fingerprints f
              WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL;
 

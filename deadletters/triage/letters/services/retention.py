@@ -17,19 +17,18 @@ from uuid import UUID
 from django.core.exceptions import ValidationError
 from django.core.files.base import ContentFile
 from django.core.files.storage import storages
-from django.db import DataError, IntegrityError, OperationalError, connection, transaction
+from django.db import DataError, IntegrityError, OperationalError, transaction
 from django.db.models import BooleanField, Exists, F, OuterRef, Q, QuerySet
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest
 from uuid_utils.compat import uuid7
 
-from deadletters import legacy_facts, legacy_holds, legacy_warnings
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.filters import STATUSES
 from deadletters.base.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.conf import conf
-from deadletters.connectors.importing.stored_tasks import read_stored_tasks
+from deadletters.contents.errors.fingerprints import VERSIONS_IN_USE
 from deadletters.contents.subjects import erased, scan
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.holds import IS_LEGALLY_HELD, purge_unless_held
@@ -57,9 +56,11 @@ ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence,
 ARCHIVE_VERSION = 2
 """The version of the format. A new column needs no new version if it is nullable or has a default."""
 
+# Archives from before version 0.3.0 have the same format version, but lack a column and keep warnings in `origin`.
 _READ_VERSION_SQL = """
-SELECT coalesce((line ->> 'version')::integer, 1), line #> '{wh_dead_letters,0}' ? 'source_reason'
-  FROM (SELECT %s::jsonb AS line) archive
+SELECT coalesce((line ->> 'version')::integer, 1) AS version,
+       letter ? 'error_class' AND letter #> '{origin, warnings}' IS NULL AS is_supported
+  FROM (SELECT %s::jsonb AS line) archive, LATERAL (SELECT line #> '{wh_dead_letters,0}' AS letter) first_row
 """
 
 _IS_GROUP_HELD = RawSQL(
@@ -168,32 +169,12 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     try:
         for _number, content in read_lines(file):
             line = content.decode()
-            ((version, has_facts),) = fetch_all(_READ_VERSION_SQL, [line])
-            if version < ARCHIVE_VERSION:
-                message = (
-                    "The file is not an archive, or is older than Deadletters 0.1.0. Nothing was restored. Restore an"
-                    " older archive with commit 10e71619, and let its retention archive the letters again."
-                )
-                raise ValidationError(message, code="invalid_archive")
-            if version > ARCHIVE_VERSION:
-                message = f"The archive has the newer format version {version}. Upgrade Deadletters to restore it."
-                raise ValidationError(message, code="unknown_archive_version")
-            defaults = json.dumps(_get_defaults(), default=str)
-            with transaction.atomic():
-                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
-                if letter_id and _was_erased(letter_id):
-                    transaction.set_rollback(True)
-                    counts["erased"] += 1
-                    continue
-            if letter_id and not has_facts:
-                legacy_facts.complete_letters(connection, letter_id)
+            _check_version(line)
+            outcome, letter_id = _restore_letter(line)
             if letter_id:
-                legacy_warnings.convert_letters(connection, letter_id)
-                read_stored_tasks(connection, letter_id)
-                legacy_holds.convert_letters(connection, [letter_id])
                 scan.save_findings(find_subjects([letter_id], rules), rules_version)
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
-            counts["restored" if letter_id else "skipped"] += 1
+            counts[outcome] += 1
     except UnreadableFile as error:
         raise ValidationError(f"Nothing was restored. {error}", code="invalid_archive") from error
     except (UnicodeError, DataError, IntegrityError, OperationalError) as error:
@@ -202,6 +183,36 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
         message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
     return counts
+
+
+def _check_version(line: str) -> None:
+    (archive,) = fetch_all(_READ_VERSION_SQL, [line])
+    if archive.version > ARCHIVE_VERSION:
+        message = f"The archive has the newer format version {archive.version}. Upgrade Deadletters to restore it."
+        raise ValidationError(message, code="unknown_archive_version")
+    if archive.version < ARCHIVE_VERSION or not archive.is_supported:
+        message = (
+            "The file is not an archive, or has letters from before Deadletters 0.3.0. Nothing was restored. To convert"
+            " an older archive, restore it into an empty database with commit 34b8d872. Set each period in"
+            " RETENTION_DAYS to 1 there, and run `dead_letters apply-retention` a day later to archive it again."
+        )
+        raise ValidationError(message, code="invalid_archive")
+
+
+@transaction.atomic
+def _restore_letter(line: str) -> tuple[str, UUID | None]:
+    """Return "restored" with the letter's ID, or "skipped" or "erased" with None."""
+    defaults = json.dumps(_get_defaults(), default=str)
+    ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
+    if letter_id is None:
+        return "skipped", None
+    if _was_erased(letter_id):
+        transaction.set_rollback(True)
+        return "erased", None
+    # A retired fingerprint would escape the triage of the error's group. Without one, the letter is grouped again.
+    retired = DeadLetter.objects.filter(pk=letter_id).exclude(error_fingerprint_version__in=VERSIONS_IN_USE)
+    retired.update(error_fingerprint=None, error_fingerprint_version=None)
+    return "restored", letter_id
 
 
 def _was_erased(letter_id: UUID) -> bool:

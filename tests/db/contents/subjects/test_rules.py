@@ -1,7 +1,6 @@
 """Subject rules see every letter, and nothing deletes a letter that a legal hold covers or will cover."""
 
 import json
-from importlib import import_module
 from uuid import uuid4
 
 import pytest
@@ -12,7 +11,6 @@ from deadletters.connectors.importing.storage import store_messages
 from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.contents.subjects import expressions, scan
 from deadletters.contents.subjects.finding import find_subjects
-from deadletters.contents.subjects.queries import count_by_subject, get_subject_key
 from deadletters.contents.subjects.rules import load_rules, record_settings
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, RecoveryStatus, SubjectRule
 from deadletters.triage.groups import rollup
@@ -387,22 +385,22 @@ def test_group_hold_on_an_earlier_failure_outlasts_refingerprinting():
     letter, _other = move_with_sql(), move_with_sql()
     rollup.roll_up()
     hold(group_id=get_letter_group(letter).pk)
-    DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint="a" * 16, error_fingerprint_version=3)
+    DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint="a" * 16, error_fingerprint_version=4)
 
     tasks.roll_up_counts()
 
     assert purge_with_sql(letter) == "legal_hold"
 
 
-def test_migration_restores_the_subjects_of_earlier_failures_and_drops_those_of_deleted_rules(sql):
-    migration = import_module("deadletters.migrations.0025_subjects")
-    letter = create_letter(subjects=[("order", "1"), ("order", "2")], occurrence_count=3)
-    letter.subjects.filter(id="2").update(position=1_000_001)
-    subjects = [{"type": "order", "id": "42"}, {"type": "order", "id": "1"}, "malformed"]
-    letter.occurrences.filter(number__lt=3).update(failure_detail={"subjects": subjects})
+def test_scan_drops_the_subjects_of_a_deleted_rule_and_keeps_those_that_code_attributed():
+    rule = create_rule()
+    letter = move_with_sql()
+    subjects = [{"dead_letter_id": str(letter.pk), "failure_detail": {"subjects": [{"type": "order", "id": "1"}]}}]
+    fetch_all("SELECT deadletters_write_subjects(%s)", [json.dumps(subjects)])
+    scan.continue_scan()
+    assert list_ids() == ["1", "42"]
 
-    sql(migration.RESTORE_SUBJECTS + migration.MARK_RULE_SUBJECTS)
+    rule.delete()
     scan.continue_scan()
 
-    key = get_subject_key("order", "42")
-    assert (list_ids(), count_by_subject([key])) == (["1", "42"], {key: {RecoveryStatus.PENDING: 1}})
+    assert list_ids() == ["1"]

@@ -82,7 +82,7 @@ def test_catch_up_waits_for_a_snapshot_that_cannot_see_the_subscription(app):
     assert app.read() == [1]
 
 
-def test_subscription_of_an_older_version_replays_nothing(app):
+def test_subscription_of_a_sql_client_replays_nothing(app):
     sell(1)
     PerspectiveSubscription.objects.create(perspective_name="sales", event_type=SALE)
     sell(2)

@@ -6,7 +6,6 @@ from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
-from deadletters.contents.errors.fingerprints import cause_fingerprint
 from deadletters.models import DeadLetter, GroupFingerprint, Occurrence
 from deadletters.triage.groups import rollup
 from queues import send
@@ -82,12 +81,13 @@ def test_sql_move_fingerprints_stored_text(sql):
     assert Occurrence.objects.get().error_fingerprint == row["stored"]
 
 
-def test_letter_without_text_uses_cause_fingerprint():
+def test_letter_without_text_uses_cause_fingerprint(sql):
     move_with_sql(send("test.Any", {}).message_id, error=None)
 
     letter = DeadLetter.objects.get()
-    expected = cause_fingerprint(letter.cause, letter.failure_reason)
-    assert (letter.error_fingerprint, letter.error_fingerprint_version) == (expected, 2)
+    (row,) = sql("SELECT deadletters_cause_fingerprint(%s, %s) AS f", letter.cause, letter.failure_reason)
+    assert letter.error_fingerprint == row["f"]
+    assert letter.error_fingerprint_version == 2
 
 
 def test_missing_version_defaults_to_1():
@@ -99,8 +99,7 @@ def test_missing_version_defaults_to_1():
     assert GroupFingerprint.objects.get().version == 1
 
 
-@pytest.mark.parametrize(("cause", "reason"), [("worker_lost", 6), ("", 99), ("ünïcode", -1)])
-def test_sql_and_python_cause_fingerprints_match(cause, reason, sql):
-    (row,) = sql("SELECT deadletters_cause_fingerprint(%s, %s) AS f", cause, reason)
+def test_cause_fingerprint_is_stable(sql):
+    (row,) = sql("SELECT deadletters_cause_fingerprint('worker_lost', 6) AS f")
 
-    assert row["f"] == cause_fingerprint(cause, reason)
+    assert row["f"] == "88f267302c1db4b5"

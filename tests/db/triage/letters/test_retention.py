@@ -25,11 +25,12 @@ from deadletters.models import (
     OperatorAction,
     RecoveryStatus,
 )
-from deadletters.triage.groups import rollup
+from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters.services import retention
 from queues.core.exceptions import InvalidSetting
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
+from tests.support.grouping import get_letter_group
 
 pytestmark = pytest.mark.django_db
 
@@ -287,15 +288,41 @@ def test_column_added_after_archiving_gets_its_django_default(lead, sql, monkeyp
     assert sql("SELECT priority FROM deadletters_notes") == [{"priority": 7}]
 
 
-@pytest.mark.parametrize("fields", [{}, {"version": 1}])
-def test_archive_older_than_the_baseline_names_the_commit_that_restores_it(lead, fields):
-    line = json.loads(gzip.decompress((ARCHIVES / "version-2.jsonl.gz").read_bytes()))
-    del line["version"]
+def read_sample_line():
+    return json.loads(gzip.decompress((ARCHIVES / "version-2.jsonl.gz").read_bytes()))
 
-    with pytest.raises(ValidationError, match="10e71619"):
-        retention.restore_archive(BytesIO(json.dumps(line | fields).encode()), user=lead)
+
+@pytest.mark.parametrize(
+    "make_old",
+    [
+        lambda line: line.pop("version"),
+        lambda line: line.update(version=1),
+        lambda line: line["wh_dead_letters"][0].pop("error_class"),
+        lambda line: line["wh_dead_letters"][0].update(origin={"warnings": ["It may have run."]}),
+    ],
+    ids=["no version", "version 1", "before 0.3.0", "unconverted warning"],
+)
+def test_archive_older_than_the_baseline_names_the_commit_that_restores_it(lead, make_old):
+    old_line = read_sample_line()
+    make_old(old_line)
+    content = "\n".join(map(json.dumps, [read_sample_line(), old_line]))
+
+    with pytest.raises(ValidationError, match="34b8d872"):
+        retention.restore_archive(BytesIO(content.encode()), user=lead)
 
     assert not DeadLetter.objects.exists()
+
+
+def test_restored_letter_with_a_retired_fingerprint_joins_the_group_of_its_error(lead):
+    line = read_sample_line()
+    (row,) = line["wh_dead_letters"]
+    row.update(error_fingerprint="a" * 16, error_fingerprint_version=3)
+    other = create_letter(error=row["error_text"], message_type=row["message_type"])
+
+    retention.restore_archive(BytesIO(json.dumps(line).encode()), user=lead)
+    refingerprint.update_groups()
+
+    assert get_letter_group(DeadLetter.objects.get(pk=row["dead_letter_id"])) == get_letter_group(other)
 
 
 def test_archive_of_a_newer_version_restores_nothing(lead):

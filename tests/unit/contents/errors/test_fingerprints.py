@@ -9,7 +9,6 @@ from deadletters.contents.errors.fingerprints import (
     MAX_TITLE_LENGTH,
     VERSION,
     Fingerprint,
-    cause_fingerprint,
     compute_fingerprint,
 )
 from queues.core.outcomes import Terminal
@@ -260,7 +259,6 @@ def test_blank_error_uses_cause_and_reason() -> None:
 
 def test_fingerprints_are_stable() -> None:
     """Changing these values splits existing groups, so it requires a new VERSION."""
-    assert cause_fingerprint("worker_lost", 6) == "88f267302c1db4b5"
     assert get_hash(format_error(*BASE, LIBRARY_FRAME)) == "ef7ab9932c8b61f4"
     assert (
         get_hash(
