@@ -10,7 +10,7 @@ from django.db import migrations, models
 
 from queues.sql import RunPostgreSQL
 
-MAX_LISTED = 20
+MAX_LISTED = 10
 
 # The groups that have a fingerprint of version 0.1.0.
 OLD_GROUPS = """
@@ -40,7 +40,6 @@ SELECT g.group_id FROM ({OLD_GROUPS}) g
         WHERE f.group_id = g.group_id)
 """  # noqa: S608 - built from constants
 
-# Every erasure now covers all sources, which would keep more letters out of a restored archive.
 PARTIAL_ERASURES = "SELECT DISTINCT started_at::date FROM deadletters_erasures WHERE sources IS NOT NULL"
 
 # In this order, because regrouping can make a group reachable.
@@ -57,9 +56,9 @@ REFUSALS = {
         "automatically, add a manual policy for it."
     ),
     PARTIAL_ERASURES: (
-        "Version 0.1.0 has erased subjects from only some sources, on {}. Every erasure now covers all sources. With "
-        "commit 34b8d872 installed, restore any archive from which you need their letters, or erase them again. "
-        "Then run this SQL: UPDATE deadletters_erasures SET sources = NULL;"
+        "Version 0.1.0 has erased subjects from only some sources, on {}. Every erasure now covers all sources, so "
+        "their earlier letters could no longer be restored from any archive. With commit 34b8d872 installed, restore "
+        "the archives that you need. Then run this SQL: UPDATE deadletters_erasures SET sources = NULL;"
     ),
 }
 
@@ -102,7 +101,7 @@ def refuse_old_data(_apps: Any, schema_editor: Any) -> None:
             cursor.execute(f"{query} LIMIT {MAX_LISTED}")
             if names := ", ".join(str(name) for (name,) in cursor.fetchall()):
                 raise CommandError(
-                    f"The database still has data from before Deadletters 0.3.0. Nothing was changed.\n"
+                    "The database still has data from before Deadletters 0.3.0. Nothing was changed.\n"
                     f"{advice.format(names)}\nThen install this version and migrate again."
                 )
 
