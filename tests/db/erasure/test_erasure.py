@@ -581,8 +581,9 @@ def restore(name):
 def test_archive_restores_only_what_failed_after_the_erasure(lead, archive):
     recovered = {"status": RecoveryStatus.RECOVERED}
     create_letter(subjects=CUSTOMER, **recovered)
-    former = create_letter(occurrence_count=2, **recovered)
+    former = create_letter(subjects=CUSTOMER, occurrence_count=2, **recovered)
     former.occurrences.filter(number=1).update(failure_detail={"subjects": [{"type": "customer", "id": EMAIL}]})
+    DeadLetter.objects.filter(pk=former.pk).update(failure_detail=None)
     create_letter(subjects=[("order", "42")], **recovered)
     before = archive()
     legal_hold = hold(dead_letter_id=create_letter(subjects=CUSTOMER, **recovered).pk)
