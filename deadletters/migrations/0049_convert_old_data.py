@@ -90,6 +90,12 @@ UPDATE wh_dead_letters
    AND recovery_status NOT IN (1, 3)  -- Recovering, Recovered
 """
 
+# These kept an earlier name of their table, which a new database does not have.
+RENAME_OBJECTS = """
+ALTER SEQUENCE IF EXISTS deadletters_subject_scans_id_seq RENAME TO deadletters_subject_settings_id_seq;
+ALTER INDEX IF EXISTS deadletters_subject_scans_pkey RENAME TO deadletters_subject_settings_pkey;
+"""
+
 CONVERSIONS = [MOVE_WARNINGS, WARN_ABOUT_FAILED_SENDS, WARN_ABOUT_MISSING_ROUTES]
 
 
@@ -126,4 +132,5 @@ class Migration(migrations.Migration):
             ),
         ),
         RunPostgreSQL(CONVERSIONS, RunPostgreSQL.noop),
+        RunPostgreSQL([RENAME_OBJECTS], RunPostgreSQL.noop),
     ]
