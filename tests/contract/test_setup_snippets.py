@@ -7,7 +7,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SHOWN_FILES = ("README.md", "docs/**/*.md", "templates/**/*.html", "deadletters/**/*.py", "deadletters/**/*.md")
-NOT_INSTRUCTIONS = ("docs/upgrading.md", "deadletters/standalone/settings.py")
+NOT_INSTRUCTIONS = ("deadletters/standalone/settings.py",)
 BENCHMARK = "tests/bench/service.py"
 
 
