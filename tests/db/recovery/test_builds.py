@@ -103,7 +103,8 @@ def test_new_build_starts_one_run_per_eligible_group():
 
     assert started_build_retries() == sorted((group.pk, "b-2") for group in groups[:2])
     run = RecoveryRun.objects.get(group_id=groups[0].pk)
-    assert (run.scope, run.actor) == ({"build_retry": {"group": str(groups[0].pk), "build": "b-2"}}, "build b-2")
+    assert run.scope == {"build_retry": {"group": str(groups[0].pk), "build": "b-2"}}
+    assert run.actor == "build b-2"
     assert run.plan["canary"] > 0
     generation = Generation.objects.get(build="b-2")
     assert generation.retries_started_at <= generation.retries_ended_at
@@ -306,9 +307,14 @@ def test_build_summary_counts_build_retry_items():
 
     new, old = build_retries.summarize_recent_builds()
 
-    assert (new.generation.build, new.groups, new.letters) == ("b-2", 2, 3)
-    assert (new.totals["recovered"], new.totals["failed_again"], new.totals["skipped"]) == (2, 1, 0)
-    assert (old.groups, old.letters) == (0, 0)
+    assert new.generation.build == "b-2"
+    assert new.groups == 2
+    assert new.letters == 3
+    assert new.totals["recovered"] == 2
+    assert new.totals["failed_again"] == 1
+    assert new.totals["skipped"] == 0
+    assert old.groups == 0
+    assert old.letters == 0
 
 
 def test_current_process_reports_its_build(handlers):

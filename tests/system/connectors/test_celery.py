@@ -302,7 +302,8 @@ def test_a_letter_with_few_properties_can_be_recovered(celery, lea):
     recover_and_drain(letter, lea)
 
     (message,) = celery.consume()
-    assert ([message.body], message.properties["delivery_mode"]) == (bodies, 2)
+    assert [message.body] == bodies
+    assert message.properties["delivery_mode"] == 2
 
 
 @pytest.mark.parametrize(("directory", "is_temporary"), [("/tmp/spool", True), ("/proc/spool", False)])

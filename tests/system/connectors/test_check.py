@@ -101,7 +101,8 @@ def test_the_task_fails_causes_an_alert_and_can_be_recovered(service, lea, setti
         assert service.check(timeout=TIMEOUT, PROTOCOL="1" if variant == "protocol 1" else "2") == {}
 
         letter = DeadLetter.objects.get()
-        assert (letter.message_type, letter.destination) == (check_task.NAME, "invoices")
+        assert letter.message_type == check_task.NAME
+        assert letter.destination == "invoices"
         assert f" {live_server.url}{letter.get_absolute_url()}" in service.output
         rollup.roll_up()
         tasks.check_alerts()

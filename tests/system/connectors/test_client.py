@@ -855,7 +855,8 @@ def test_ending_or_retry_does_not_stay_in_the_spool_if_the_dashboard_refuses_it(
 
     assert service.step() is None
 
-    assert (service.capture.spool.has_records(), service.capture.spool.refused_count) == (False, 0)
+    assert service.capture.spool.has_records() is False
+    assert service.capture.spool.refused_count == 0
 
 
 def test_pickle_is_published_only_with_the_option_that_the_refusal_names(start, lea, client):

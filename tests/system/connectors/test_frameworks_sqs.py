@@ -107,7 +107,8 @@ def test_lambda_record_of_a_stream_cannot_be_recovered(sqs):
 def test_old_lambda_record_of_a_stream_is_not_sent(sqs, lea):
     letter = recover_and_drain(add_letter(sqs, build_lambda_record(None), is_wrapped=True), lea)
 
-    assert (letter.recovery_status, sqs.consume()) == (RecoveryStatus.HELD, [])
+    assert letter.recovery_status == RecoveryStatus.HELD
+    assert sqs.consume() == []
 
 
 def encode(fields):
@@ -181,7 +182,8 @@ def test_nservicebus_message_is_sent_without_its_failure(sqs, lea, has_envelope,
     sent, attributes = recover(sqs, letter, lea)
 
     body, headers = unwrap_for_nservicebus(sent, attributes)
-    assert (body, HEADERS_ATTRIBUTE in attributes) == (EVENT, not has_envelope)
+    assert body == EVENT
+    assert (HEADERS_ATTRIBUTE in attributes) == (not has_envelope)
     assert headers.keys() == {"NServiceBus.MessageId", "NServiceBus.EnclosedMessageTypes", TOKEN_HEADER}
 
 

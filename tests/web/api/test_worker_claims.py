@@ -146,7 +146,8 @@ def test_build_retry_is_claimed_only_by_its_build(worker, colleague):
     RecoveryPolicy.objects.update(is_automatic=True)
     fetch_all("SELECT deadletters_recover_batch(%s, 'test', 'build_retry', 'v2')", [request])
 
-    assert (len(worker.claim()), len(colleague.claim())) == (0, 1)
+    assert len(worker.claim()) == 0
+    assert len(colleague.claim()) == 1
 
 
 @pytest.mark.parametrize("is_swept", [False, True])

@@ -255,7 +255,9 @@ def test_remote_worker_gains_no_trust_from_the_facts_that_it_states(worker, impo
 
     letter = worker.fail(**TASK, source_reason="rejected", side="broker", label="RabbitMQ")
 
-    assert (letter.source_table, letter.source_reason, letter.origin["side"]) == ("billing", "rejected", "worker")
+    assert letter.source_table == "billing"
+    assert letter.source_reason == "rejected"
+    assert letter.origin["side"] == "worker"
     assert DeadLetter.objects.values().get(pk=before["dead_letter_id"]) == before
 
 

@@ -133,7 +133,8 @@ def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client,
 
     assert [choose("errors"), choose("big"), choose("")] == [(422, "shipping"), (302, "big"), (302, "shipping")]
     entry = OperatorAction.objects.get(action="choose_destination")
-    assert (entry.before, entry.after) == ({"destination": "shipping"}, {"destination": "big"})
+    assert entry.before == {"destination": "shipping"}
+    assert entry.after == {"destination": "big"}
 
 
 def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, client, lea, operator):
@@ -153,7 +154,8 @@ def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, clie
     runs.start(user=lea, run_id=run.pk, plan=SINGLE_BATCH)
     dispatch_runs(AMPLE_SECONDS)
 
-    assert (get_sent(), reason_counts(run.pk)) == (["big", "big"], {"no_destination": 1, "held": 1})
+    assert get_sent() == ["big", "big"]
+    assert reason_counts(run.pk) == {"no_destination": 1, "held": 1}
     assert DeadLetter.objects.get(recovery_status=RecoveryStatus.HELD).destination == "shipping"
 
 
@@ -233,4 +235,5 @@ def test_corrected_configuration_releases_a_letter_that_the_broker_refused(confi
     configure([{"queue": "new"}])
     refresh(DeadLetter.objects.all())
 
-    assert (DeadLetter.objects.get().hold_reason, get_sent()) == (hold_reason, [])
+    assert DeadLetter.objects.get().hold_reason == hold_reason
+    assert get_sent() == []
