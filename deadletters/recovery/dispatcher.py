@@ -168,7 +168,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
 
 
 def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
-    """End a run that has no waiting items, unless failed items get another turn. Return False to await outcomes."""
+    """Requeue the failed items of a run that has no waiting ones, or end it. Return False if it did neither."""
     if run.cleared_at and probes.return_failed_items(run, sent_before=run.cleared_at):
         return True  # They were still in flight when the error cleared.
     if counts.in_flight or counts.delayed:

@@ -68,9 +68,9 @@ def _refuse_commit(execute: Callable[..., Any], sql: Any, params: Any, many: boo
 
 
 class _AutocommitEmulation:
-    """An execute wrapper that lets a query fail on its own, unless it is inside one of the block's own `atomic()`.
+    """An execute wrapper that lets a query fail on its own, unless the block has an open savepoint.
 
-    Those are savepoints here. Django has no public list of them, so this follows the statements that it sends.
+    The block's own transactions are savepoints here. Django has no public list of them, so this follows its statements.
     """
 
     def __init__(self) -> None:

@@ -374,7 +374,7 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
         if own_error.sig is not None and own_error.sig.id in attempt.published:  # It has its own ID or count.
             return Outcome(states.RETRY)
         return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
-    return _describe_failure(attempt, task, state, own_error, error)
+    return _build_failed_outcome(attempt, task, state, own_error, error)
 
 
 def _describe_retry(attempt: Attempt, value: Any) -> Outcome:
@@ -385,7 +385,7 @@ def _describe_retry(attempt: Attempt, value: Any) -> Outcome:
     return Outcome(states.RETRY, retry_at=attempt.retry_at, retry_error=summary)
 
 
-def _describe_failure(
+def _build_failed_outcome(
     attempt: Attempt, task: Task, state: str | None, own_error: BaseException, error: BaseException | None
 ) -> Outcome:
     """Return the outcome of a task that failed with `own_error`. `_find_outcome` describes the other arguments."""

@@ -448,17 +448,18 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.report_retry(outcome)
             if outcome.failure and capture.get_excluded_errors(self.recovery).intersection(outcome.error_classes):
                 outcome = self.outcome = Outcome(states.IGNORED)
-            outcome = self.handle_skipped_recovery(outcome)
+            outcome = self.report_dropped_recovery(outcome)
             if outcome.failure:
                 self.spool_failure(outcome.failure, outcome, is_queued=is_queued, is_rejected=is_rejected)
             elif outcome.state == states.SUCCESS:
                 self.spool_success(outcome)
         self.end_delivery(outcome.state)
 
-    def handle_skipped_recovery(self, outcome: Outcome) -> Outcome:
-        """Refuse a recovery that was ignored or revoked, or return a failure for it. Return other outcomes unchanged.
+    def report_dropped_recovery(self, outcome: Outcome) -> Outcome:
+        """Return a failure for a recovery that was ignored or revoked. Return other outcomes unchanged.
 
-        The letter would otherwise wait for a receipt that never comes.
+        The letter would otherwise wait for a receipt that never comes. A revoked recovery that has not started is
+        refused instead.
         """
         if not self.recovery:
             return outcome

@@ -225,7 +225,7 @@ class Reporter(threading.Thread):
                 return
 
     def run_pass(self, *, is_last_pass: bool) -> bool:
-        """Communicate once, and wait until the next pass. Return True if the thread is to end instead."""
+        """Communicate once, and wait until the next pass. Return True, without waiting, if the thread must end."""
         try:
             if is_last_pass or self.worker.deliveries.is_stopping:
                 for backoff in self.backoffs:

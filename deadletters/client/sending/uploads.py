@@ -140,7 +140,7 @@ class Uploader:
         return False
 
     def _prepare_retry(self, batch: list[Record], error: RequestFailed) -> bool:
-        """Shrink a batch that has caused an error. Return False if it is a single record that has to be refused."""
+        """Make the next attempt smaller, by records or by a record's decoded view. Return False if it cannot be."""
         if len(batch) > 1:
             self.limit, self.failure_count = len(batch) // 2, 0
             return True

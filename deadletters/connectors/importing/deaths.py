@@ -74,7 +74,7 @@ def _get_state(ending: Ending) -> str:
 def _save_deaths(
     deliveries: list[TaskDelivery], deaths: Mapping[UUID, ImportedMessage], *, is_inferred: bool
 ) -> list[UUID]:
-    """Save each delivery's death, which has the same key. Return the letters whose death has become certain."""
+    """Save on each delivery the death that has its `key`. Return the letters whose death has become certain."""
     letter_ids = []
     for delivery in deliveries:
         death = deaths[delivery.key]

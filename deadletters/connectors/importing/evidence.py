@@ -163,10 +163,10 @@ def settle(letter_ids: Collection[UUID]) -> None:
     if changed:
         save_warnings(changed)
         apply_policies([letter.pk for letter in changed])
-    _close_letters(ended, obsolete_ids, now)
+    _cancel_and_close(ended, obsolete_ids, now)
 
 
-def _close_letters(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID], now: datetime) -> None:
+def _cancel_and_close(ended: Mapping[str, list[UUID]], obsolete_ids: list[UUID], now: datetime) -> None:
     """Cancel the recoveries of `obsolete_ids`, and close the letters that `ended` lists by their final state."""
     # These recoveries were started without this evidence. If one may have been sent, wait for its first report.
     awaited_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late

@@ -195,7 +195,11 @@ class KafkaConnector(BrokerConnector):
     def _link_to_letter(
         self, message: ImportedMessage, recovery: _Recovery, diagnosis: Diagnosis, headers: Mapping[str, Any]
     ) -> ImportedMessage:
-        """Give a failed recovery its letter's token and identity, unless another consumer group may have read it."""
+        """Give a failed recovery its letter's token and identity, unless it may be another group's failure.
+
+        If the group is unknown and several read the topic, it gets a warning instead. `headers` has the latest value of
+        each header.
+        """
         intended_group = headers.get(GROUP_HEADER)
         if not diagnosis.group:
             consumers = self.consumers[message.imported_from]

@@ -121,10 +121,10 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
 
 
 def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
-    """Replace the payload with `--edited-file`, unless the recovery will be refused."""
+    """Replace the payload with `--edited-file`, unless the letter has warnings that are not acknowledged."""
     authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
     draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
-    # Otherwise `recover` refuses, and the same command must work once the flag is added.
+    # Such a recovery is refused. Saving no edit lets the same command work once the flag is added.
     if (
         context.options.acknowledge_warnings
         or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()

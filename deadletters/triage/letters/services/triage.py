@@ -320,7 +320,7 @@ def save_values(
 
 
 def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[str, Any], *, is_reopened: bool) -> None:
-    """Write `updates`, which are the `values` that differ for these letters, and the columns that follow from them."""
+    """Write `updates` and the columns that follow from them. `values` has all that the user asked for."""
     if updates.keys() & {"operator_disposition", "recovery_status"}:
         updates |= _get_decision_columns(values, is_reopened=is_reopened)
     if "recovery_status" not in updates:
