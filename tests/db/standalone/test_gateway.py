@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import threading
+from functools import partial
 
 import pytest
 from django.db import connection
@@ -133,11 +134,18 @@ def test_herd_is_queued_within_bounds_and_delays_no_heartbeat_or_other_source(mo
 
 def test_queues_take_turns_and_the_longest_is_cut(monkeypatch):
     monkeypatch.setattr(fair_queue, "MAX_WAITING", 5)
-    threads, order = gateway.Threads(1), []
+    threads, order, all_queued = gateway.Threads(1), [], threading.Event()
+
+    def record(key):
+        all_queued.wait(30)  # Otherwise the first call can finish before the next one is queued.
+        order.append(key)
+
+    async def release():
+        all_queued.set()
 
     async def check():
-        calls = [threads.run(lambda key=key: order.append(key), key) for key in "aaaaaabb"]
-        await asyncio.gather(*calls, return_exceptions=True)
+        calls = [threads.run(partial(record, key), key) for key in "aaaaaabb"]
+        await asyncio.gather(*calls, release(), return_exceptions=True)
 
     asyncio.run(check())
     assert "".join(order) == "aababa"
