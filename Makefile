@@ -1,8 +1,8 @@
 # Targets install their dependencies into .venv on first use, and start their own PostgreSQL and Valkey.
 #
 #   run       Start the dashboard, a worker and the demo.
-#   test      Run the fast tests, which touch every feature, in about four minutes. Pass pytest options in ARGS.
-#   test-all  Also run the slow tests: most of those that start processes, and the long sweeps.
+#   test      Run the tests in tests/quick.txt, which touch every feature. Pass pytest options or other paths in ARGS.
+#   test-all  Run the other tests too, including the slow ones.
 #   lint      Check formatting, complexity, types, import layers, settings, migrations and the documentation.
 #   bench     Run the benchmarks, or one of them with ONLY=name.
 #   soak      Process 200,000 messages while killing workers.
@@ -32,6 +32,7 @@ PY = .venv/bin/python
 SERVICES = $(PY) -m deadletters.standalone services --
 PYTEST = $(SERVICES) $(PY) -m pytest -n 2 --dist worksteal
 PIP = $(PY) -m pip install -q --disable-pip-version-check
+QUICK_TESTS = $(shell grep ^tests/ tests/quick.txt)
 RUNNABLE = .venv/.installed-run
 INSTALLED = .venv/.installed-dev
 
@@ -41,7 +42,8 @@ run: $(RUNNABLE)
 install: $(INSTALLED)
 
 test: $(INSTALLED)
-	@$(PYTEST) -m "not slow and not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
+	@$(PYTEST) -m "not slow and not exhaustive" -o testpaths="$(QUICK_TESTS)" $(ARGS); \
+	  status=$$?; tests/system-packages.sh; exit $$status
 
 test-all: $(INSTALLED) celery-oldest
 	@$(PYTEST) -m "not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status

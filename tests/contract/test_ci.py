@@ -15,6 +15,8 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.programs import require_program
 
 ROOT = Path(__file__).parents[2]
+QUICK_LIST = ROOT / "tests" / "quick.txt"
+QUICK_PATHS = [line for line in QUICK_LIST.read_text().splitlines() if line and not line.startswith("#")]
 FAKE_MAKE = """#!/bin/sh
 echo "$1 ${TEST_RANDOM:-0}" >>targets
 echo "$2" >arguments
@@ -38,6 +40,8 @@ class TestSample:
 def run_gate(tmp_path):
     """Return a function that runs a copy of `.ci/run`, whose `make` only records its targets."""
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    (tmp_path / "tests").mkdir()
+    shutil.copy(QUICK_LIST, tmp_path / "tests")
     tools = tmp_path / ".venv-tools" / "bin"
     tools.mkdir(parents=True)
     (tools / "actionlint").touch(0o755)
@@ -55,10 +59,10 @@ def run_gate(tmp_path):
 
 
 def test_gate_stops_at_the_first_failing_step_and_names_it(run_gate):
-    result, targets = run_gate("fast", "celery", failing="test")
+    result, targets = run_gate("quick", "celery", failing="test")
 
     assert result.returncode == 1
-    assert "fast" in result.stderr
+    assert "quick" in result.stderr
     assert targets == ["system-packages 0", "install 0", "test 0"]
 
 
@@ -67,6 +71,18 @@ def test_step_of_the_full_gate_runs_alone_with_random_examples(run_gate):
 
     assert result.returncode == 0
     assert targets == ["system-packages 1", "install 1", "test-celery 1"]
+
+
+def test_every_path_of_the_quick_selection_exists():
+    """Pytest would ignore a missing one."""
+    assert [path for path in QUICK_PATHS if not (path.startswith("tests/") and (ROOT / path).exists())] == []
+
+
+def test_fast_step_runs_all_but_the_quick_selection(run_gate, tmp_path):
+    run_gate("fast")
+
+    arguments = (tmp_path / "arguments").read_text().removeprefix("ARGS=").split()
+    assert arguments == ["tests", *(f"--ignore={path}" for path in QUICK_PATHS)]
 
 
 def test_only_the_full_gate_has_the_kafka_step(run_gate):
@@ -86,7 +102,7 @@ def test_kafka_tests_fail_without_java_even_if_the_libraries_are_installed(tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["fast", "essential", "slow", "celery"])
+@pytest.mark.parametrize("step", ["quick", "essential", "slow", "celery"])
 def test_other_steps_select_no_test_that_needs_java(run_gate, tmp_path, step):
     (tmp_path / "test_sample.py").write_text(SAMPLE_TESTS)
     (tmp_path / "conftest.py").write_text("from tests.conftest import pytest_itemcollected")
@@ -105,7 +121,8 @@ def test_other_steps_select_no_test_that_needs_java(run_gate, tmp_path, step):
 def test_unknown_step_runs_nothing(run_gate):
     result, targets = run_gate("fast", "celry")
 
-    assert (result.returncode, targets) == (2, [])
+    assert result.returncode == 2
+    assert targets == []
 
 
 @pytest.mark.parametrize(("ci", "outcome"), [("1", pytest.fail), ("true", pytest.fail), ("", pytest.skip)])
