@@ -175,7 +175,7 @@ def _affects_subjects(filters: AffectedFilter) -> Expression:
     return ExpressionWrapper(is_unrecovered if filters.unrecovered else Value(True), BooleanField())
 
 
-def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]], rules_version: int) -> list[str]:
+def _find_gaps(filters: AffectedFilter, querysets: Sequence[QuerySet[DeadLetter]], rules_version: str) -> list[str]:
     """Return why subjects may be missing although every letter in `querysets` was read."""
     gaps = []
     failed = LetterSearchEntry.objects.filter(subjects_version=rules_version + scan.FAILED).values("pk")
