@@ -45,10 +45,10 @@ def read_contents(host):
     return [sorted(host.query(statement), key=str) for statement in CONTENTS]
 
 
-def recover_letter(host, source):
+def recover_letter(host, source, *options):
     """Recover the only letter of a source, and return a function that reads its status."""
     ((letter_id,),) = host.query("SELECT dead_letter_id FROM wh_dead_letters WHERE source_table = %s", [source])
-    host.manage("dead_letters", "recover", str(letter_id))
+    host.manage("dead_letters", "recover", str(letter_id), *options)
     host.manage("queues", "drain", "outbox", "--until-empty")
     return lambda: host.query("SELECT recovery_status FROM wh_dead_letters WHERE source_table = %s", [source])[0][0]
 
@@ -154,7 +154,8 @@ def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_
         queue = Queue("upgrade.work", channel=broker.default_channel)
         queue.declare()
 
-        read_status = recover_letter(upgraded_host, "rabbitmq")
+        # The upgrade has warned about this letter, because it has no stored route.
+        read_status = recover_letter(upgraded_host, "rabbitmq", "--acknowledge-warnings")
 
         assert queue.get(no_ack=True).payload == {"order": 40}
         assert read_status() == RecoveryStatus.REDELIVERED
@@ -281,7 +282,7 @@ def test_migrations_do_not_drop_the_hosts_objects(host):
 
     assert "materialized view errors" in refusal
     assert "tickets_letter_fkey" in refusal
-    assert host.query("TABLE errors")
+    assert host.query("SELECT matviewname FROM pg_matviews") == [("errors",)]
     assert "queues.W010" not in host.manage("check", "--database", "default").stderr
 
 
