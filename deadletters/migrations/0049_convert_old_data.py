@@ -45,9 +45,9 @@ PARTIAL_ERASURES = "SELECT DISTINCT started_at::date FROM deadletters_erasures W
 # In this order, because regrouping can make a group reachable.
 REFUSALS = {
     UNGROUPED_LETTERS: (
-        "Some letters are not in their final groups yet, such as {}. With commit 34b8d872 installed and its workers "
-        "stopped, run the management command `dead_letters run-scheduled`. Each run regroups letters for about 15 "
-        "seconds, so repeat it if there are many."
+        "Some letters are not in their final groups yet, such as {}. With commit 34b8d872 installed, let its "
+        "workers run, which takes half an hour for each million letters. Then stop them, and run the management "
+        "command `dead_letters run-scheduled` for the newest letters."
     ),
     UNREACHABLE_GROUPS: (
         "These groups of version 0.1.0 are held or muted, but have no letters by which this version could recognize "
@@ -99,10 +99,9 @@ ALTER INDEX IF EXISTS deadletters_subject_scans_pkey RENAME TO deadletters_subje
 CONVERSIONS = [MOVE_WARNINGS, WARN_ABOUT_FAILED_SENDS, WARN_ABOUT_MISSING_ROUTES]
 
 
-def refuse_old_data(_apps: Any, schema_editor: Any) -> None:
-    if schema_editor.connection.vendor != "postgresql":
-        return
-    with schema_editor.connection.cursor() as cursor:
+def check_data(connection: Any) -> None:
+    """Refuse data that only version 0.3.0 can convert. `queues.setup.migrating` calls this before anything changes."""
+    with connection.cursor() as cursor:
         for query, advice in REFUSALS.items():
             cursor.execute(f"{query} LIMIT {MAX_LISTED}")
             if names := ", ".join(str(name) for (name,) in cursor.fetchall()):
@@ -116,7 +115,6 @@ class Migration(migrations.Migration):
     dependencies = [("deadletters", "0001_squashed_0048")]
 
     operations = [
-        migrations.RunPython(refuse_old_data, migrations.RunPython.noop),
         migrations.RemoveField("erasure", "sources"),
         # The condition no longer includes fingerprint version 3.
         migrations.RemoveIndex("deadletter", "wh_dead_letters_refingerprint"),

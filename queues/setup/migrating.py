@@ -35,7 +35,7 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     Operations are added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
 
     Raises:
-        CommandError: The database is older than version 0.3.0, or has conflicting tables.
+        CommandError: The database is older than version 0.3.0, or has conflicting tables or unconvertible data.
     """
     connection = connections[using]
     reject_old_database(using)
@@ -47,6 +47,8 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     forwards = [migration for migration, is_backwards in ours if not is_backwards]
     backwards = [migration for migration, is_backwards in ours if is_backwards]
 
+    if not backwards:
+        _reject_unconvertible_data(connection, labels, applied)
     for migration in forwards:
         if migration.initial:
             _reject_conflicting_tables(connection, migration.app_label)
@@ -86,6 +88,21 @@ def reject_newer_database() -> None:
             f"The database was migrated by a newer version of Deadletters ({_join(map('.'.join, unknown))}). "
             "Nothing was changed. Install that version, or restore a backup from before the upgrade."
         )
+
+
+def _reject_unconvertible_data(
+    connection: BaseDatabaseWrapper, app_labels: Collection[str], applied: set[tuple[str, str]]
+) -> None:
+    """Call `check_data(connection)` in each unapplied migration of an installed app that has this function.
+
+    Migrations outside the plan count too. Any `migrate` leaves records that the previous version refuses, and the
+    user may need that version to convert the data.
+    """
+    for app_label in {app_label for app_label, _name in applied}.intersection(app_labels):
+        for _label, name in sorted(_list_migrations(app_label) - applied):
+            module = import_module(f"{apps.get_app_config(app_label).name}.migrations.{name}")
+            if check_data := getattr(module, "check_data", None):
+                check_data(connection)
 
 
 def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str) -> None:

@@ -30,7 +30,7 @@ def old_column():
 
 
 def migrate():
-    migration.refuse_old_data(None, connection.schema_editor())
+    migration.check_data(connection)
     for statement in migration.CONVERSIONS:
         execute(statement)
 

@@ -206,6 +206,20 @@ def test_build_retry_of_the_baseline_gets_its_new_kind_and_can_get_its_old_one_b
     assert read_run() == ("replay", {"replay": scope["build_retry"]})
 
 
+@pytest.mark.parametrize("apps", [[], ["queues"]], ids=["all", "another app"])
+def test_unconvertible_data_is_refused_before_any_change(old_host, apps):
+    old_host.query("UPDATE deadletters_erasures SET sources = '{billing}'")
+    # This stands for a pending migration of the host, which would be applied before ours.
+    old_host.query("DELETE FROM django_migrations WHERE app = 'admin' AND name > '0003'")
+    recorded = old_host.query("TABLE django_migrations")
+
+    result = old_host.manage("migrate", *apps, check=False)
+
+    assert result.returncode == 1
+    assert "34b8d872" in result.stderr
+    assert old_host.query("TABLE django_migrations") == recorded
+
+
 def test_migration_of_the_host_can_depend_on_one_that_has_been_squashed(old_host):
     old_host.append("shop/migrations/__init__.py", "")
     old_host.append(
