@@ -245,7 +245,7 @@ def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
 def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGroup]) -> QuerySet[Any]:
     """Keep the rows whose JSON field quotes one of the groups. A summary of alerts has their titles, but no ids."""
     titles = [group.title for group in groups if group.title and group.sample_message.startswith(group.title)]
-    titles += [title.removesuffix(".") for title in titles]  # A stored quote may or may not have the full stop.
+    titles += [title.removesuffix(".") for title in titles]  # Notifications from before 0.3.0 have the full stop.
     quotes = [
         *(str(group.pk) for group in groups),
         *(json.dumps(f": {t} in ", ensure_ascii=False)[1:-1] for t in titles),

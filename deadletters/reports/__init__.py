@@ -1,1 +1,1 @@
-"""Read across letters, groups and runs: the overview, health, metrics and `exports/`. Start with `overview`."""
+"""Summaries of letters, groups and runs: the overview, health, metrics and `exports/`. Start with `overview`."""

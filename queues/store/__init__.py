@@ -1,1 +1,1 @@
-"""Call the SQL functions of `queues.sql`, and read their results. Start with `messages`, then `claims`."""
+"""Call the functions in `queues/sql/`, and read their results. Start with `messages`, then `claims`."""

@@ -1,1 +1,1 @@
-"""Read and fingerprint untrusted error texts. Nothing here uses the database, and all of it runs in linear time."""
+"""Read and fingerprint untrusted error texts, without the database and in linear time. Start with `fingerprints`."""

@@ -1,1 +1,1 @@
-"""Decode, display and edit untrusted payloads. Nothing here uses the database."""
+"""Decode, mask, display and edit untrusted payloads. Start with `letters`."""

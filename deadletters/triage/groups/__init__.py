@@ -1,1 +1,1 @@
-"""Failure groups: dead letters with the same fingerprint, their counts and their triage."""
+"""Failure groups: dead letters with the same fingerprint, their counts and their triage. Start with `services`."""
