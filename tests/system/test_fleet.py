@@ -49,7 +49,7 @@ def fleet(request, transactional_db, tmp_path) -> Iterator[Fleet]:
     with (
         temporary_data_dir() as data,
         run_broker(data) as broker_url,
-        Fleet(ROOT, tmp_path, ports=ports, token=token, broker_url=broker_url) as fleet,
+        Fleet(tmp_path, ports=ports, token=token, broker_url=broker_url) as fleet,
     ):
         yield fleet
 

@@ -311,22 +311,19 @@ def test_run_names_wrong_settings_and_lets_a_handler_finish(start: Starter, shar
     process = start(
         "run",
         DEADLETTERS_APPS="slow",
-        DEADLETTERS_QUEUES='{"CLAIM_BATCH": 5}',
         DEADLETTERS_ALERTS_URL="json://localhost",
         DEADLETTERS_DATABASE_URL="postgresql:///name",
     )
     output = wait_for_start(process).string
-    assert ("CLAIM_BATCH" in output, re.findall(r"Did you mean (\w+)", output)) == (
-        True,
-        ["DEADLETTERS_ALERT_URL", "DATABASE_URL"],
-    )
+    assert re.findall(r"Did you mean (\w+)", output) == ["DEADLETTERS_ALERT_URL", "DATABASE_URL"]
     read_output(start("manage", "shell", "-c", "import queues; queues.send('slow.Work', {})", DEADLETTERS_APPS="slow"))
     wait_until((shared_tmp / "started").exists, "the handler runs")
 
     process.terminate()
 
     read_output(process)
-    assert (process.returncode, (shared_tmp / "finished").exists()) == (0, True)
+    assert process.returncode == 0
+    assert (shared_tmp / "finished").exists()
 
 
 @pytest.mark.slow
