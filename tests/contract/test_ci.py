@@ -108,6 +108,7 @@ def test_other_steps_select_no_test_that_needs_java(run_gate, tmp_path, step):
     (tmp_path / "conftest.py").write_text("from tests.conftest import pytest_itemcollected")
     run_gate(step)
     make = ["make", "--silent", "test", "PYTEST=printf '%s\\n'", "INSTALLED="]
+    make += ["ARGS="]  # Otherwise those of the `make` that runs this test would apply.
     make += (tmp_path / "arguments").read_text().strip().splitlines()
     options = subprocess.check_output(make, cwd=ROOT, text=True, timeout=60).splitlines()
     command = [sys.executable, "-m", "pytest", "-c", "pyproject.toml", "--collect-only", "-q"]
