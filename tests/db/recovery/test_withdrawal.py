@@ -32,7 +32,7 @@ from deadletters.triage.groups.recount import recount
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters.services import change_letter
 from queues import Terminal
-from queues.models import Stream
+from queues.models import OutboxMessage, Stream
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.protocol import RemoteWorker, acknowledgement, pass_time
@@ -121,6 +121,22 @@ def test_cancelled_claim_is_not_offered_again_even_after_a_release(operator, out
     pass_time(5, worker)
 
     assert (worker.claim(), refreshed(letter).recovery_status) == ([], status)
+
+
+def test_hold_withdraws_a_recovery_beside_the_leftover_of_an_earlier_one(operator):
+    worker = RemoteWorker()
+    letter = worker.fail(id="a")
+    recover(letter.pk, "test")
+    (first,) = worker.claim()
+    worker.send(acknowledgement(first, "unconfirmed"))
+    worker.fail(id="a", failed_at=timezone.now().isoformat())  # Another copy fails, which leaves the row behind.
+    recover(letter.pk, "test")
+    assert OutboxMessage.objects.count() == 2
+
+    decide("hold", operator, letter)
+
+    assert refreshed(letter).recovery_status == HELD
+    assert worker.claim() == []
 
 
 def test_recovery_between_attempts_is_withdrawn_and_its_stream_continues(work, operator, configure):

@@ -31,13 +31,15 @@ RETURNS SETOF uuid LANGUAGE sql AS $$
 $$;
 
 -- Returns a letter's message in {{work}}; see deadletters_queued_message. Takes no locks.
+--
+-- If another copy of an imported message fails, the row of its recovery stays for a while. A later one then counts.
 CREATE FUNCTION deadletters_queued_message_{{work}}(p_letter uuid)
 RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
     SELECT w.cycle, w.attempts - w.releases, w.scheduled_for, w.error,
            w.lease_token IS NULL AND NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}}
            AND NOT (starts_with({{lane}}, '{{remote_prefix}}') AND w.attempts > 0)  -- A worker had claimed it.
            AND (SELECT s.lease_token FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NULL
-      FROM {{work}} w WHERE w.dead_letter_id = p_letter AND w.processed_at IS NULL
+      FROM {{work}} w WHERE w.dead_letter_id = p_letter AND w.processed_at IS NULL ORDER BY w.cycle DESC LIMIT 1
 $$;
 
 -- The reverse of deadletters_emit_{{work}}: deletes requeued messages, unless a drainer has leased them.
@@ -62,6 +64,7 @@ BEGIN
     WITH unleased AS MATERIALIZED (
         SELECT w.{{id}} AS id, {{queue}} AS queue, w.stream_id FROM {{work}} w
          WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE
+           AND w.cycle = (SELECT m.cycle FROM deadletters_queued_message_{{work}}(w.dead_letter_id) m)
     ), idle AS (
         SELECT w.{{id}} FROM {{work}} w
          WHERE w.{{id}} = ANY (ARRAY(
