@@ -41,6 +41,7 @@ _PERSPECTIVE_STATES = {
     State.CATCHING_UP: ("message-in_flight", "running", gettext_lazy("Catching up")),
     State.DEAD_LETTERS: ("message-delayed", "envelope", gettext_lazy("Dead letters")),
     State.APPLYING: ("message-in_flight", "running", gettext_lazy("Applying")),
+    State.INCOMPLETE: ("message-delayed", "warning", gettext_lazy("Incomplete")),
     State.UP_TO_DATE: ("health-good", "state-recovered", gettext_lazy("Up to date")),
 }
 _DELAY_REASONS = {

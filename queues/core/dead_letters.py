@@ -140,6 +140,13 @@ class DeadLetterStore(Protocol):
         """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
         ...
 
+    def count_given_up_events(self, limit: int) -> dict[str, int]:
+        """Count up to `limit` of each perspective's dead events whose letters are closed or purged, by key.
+
+        A perspective is left out if it has no dead events, or more than `limit` unresolved letters to compare.
+        """
+        ...
+
     def reorder_events(self, perspective: str, limit: int) -> bool:
         """Move up to `limit` letters of a perspective to their places in a catch-up. Return True if more may remain."""
         ...

@@ -1,6 +1,6 @@
 """Say whether each read model is up to date, and if not, why. Every count is bounded."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
@@ -68,6 +68,8 @@ class State(StrEnum):
     DEAD_LETTERS = "dead_letters"
     """It has continued past events that are neither recovered nor given up."""
     APPLYING = "applying"
+    INCOMPLETE = "incomplete"
+    """It lacks events that were given up."""
     UP_TO_DATE = "up_to_date"
 
 
@@ -101,6 +103,7 @@ class Status:
         lag: The number of queued events, up to COUNT_CAP + 1.
         oldest_queued_at: When the oldest of the counted events was queued.
         blocked_streams: Counted up to COUNT_CAP + 1. A sequential perspective has a single stream.
+        given_up: The events that it lacks because they were given up, counted up to COUNT_CAP + 1.
         missing_types: The subscribed event types that the running code lacks.
     """
 
@@ -109,6 +112,7 @@ class Status:
     lag: int
     oldest_queued_at: datetime | None
     blocked_streams: int
+    given_up: int
     progress: Progress | None
     missing_types: Sequence[str]
 
@@ -123,12 +127,14 @@ class _SharedFacts:
 
     Attributes:
         with_letters: The keys of the perspectives that have dead letters.
+        given_up: The number of events that were given up, by key.
         paused: The keys of the paused perspectives. "" pauses all of them.
     """
 
     now: datetime
     missing: Sequence[MissingSubscription]
     with_letters: set[str]
+    given_up: Mapping[str, int]
     workers: KnownHandlers
     paused: set[str]
 
@@ -147,10 +153,13 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     # An event moves from its queue to the letters, so reading them in that order cannot overlook it.
     store = dead_letter_store()
     with_letters = store.find_perspectives_with_letters() if store else set()
+    given_up = store.count_given_up_events(COUNT_CAP + 1) if store else {}
     workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
     pauses = SourcePause.objects.filter(Q(until=None) | Q(until__gt=now), source=PERSPECTIVES)
     paused = set(pauses.values_list("value", flat=True))
-    shared = _SharedFacts(now=now, missing=missing, with_letters=with_letters, workers=workers, paused=paused)
+    shared = _SharedFacts(
+        now=now, missing=missing, with_letters=with_letters, given_up=given_up, workers=workers, paused=paused
+    )
 
     statuses = []
     for perspective in perspectives:
@@ -163,6 +172,7 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
                 lag=row.lag,
                 oldest_queued_at=row.oldest_queued_at,
                 blocked_streams=row.blocked_streams,
+                given_up=given_up.get(perspective.key, 0),
                 progress=_get_progress(perspective, row),
                 missing_types=missing_types,
             )
@@ -193,9 +203,9 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
         State.CATCHING_UP: is_catching_up and not perspective.reset_build,
         State.DEAD_LETTERS: key in shared.with_letters and not counts.blocked_streams,
     }
-    if states := [state for state in State if conditions.get(state)]:
-        return states
-    return [State.APPLYING if counts.lag else State.UP_TO_DATE]
+    conditions[State.APPLYING] = counts.lag and not any(conditions.values())
+    conditions[State.INCOMPLETE] = shared.given_up.get(key)
+    return [state for state in State if conditions.get(state)] or [State.UP_TO_DATE]
 
 
 def _get_progress(perspective: Perspective, counts: Row) -> Progress | None:

@@ -26,6 +26,7 @@ from deadletters.contents.payloads.secrets import load_letter_secrets, load_mess
 from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules
+from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.lifecycle.transitions import withdraw_cancelled
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import outbox
@@ -46,6 +47,24 @@ from queues.models import Perspective
 
 COUNTS_TIMEOUT_SECONDS = 0.5
 """The drain loop, which also renews leases, waits while counts are stored."""
+
+# An unresolved letter accounts for at most one dead event, so twice the limit is enough to count up to the limit.
+_GIVEN_UP_SQL = """
+SELECT p.key, least(%(limit)s, (
+           SELECT count(*) FROM (
+               (SELECT d.event_id FROM queues_dead_events d WHERE d.perspective_name = p.key LIMIT 2 * %(limit)s)
+               EXCEPT SELECT unnest(unresolved.event_ids)) lacking)) AS events
+  FROM (SELECT key FROM queues_perspectives p
+         WHERE (SELECT true FROM queues_dead_events d WHERE d.perspective_name = p.key LIMIT 1) OFFSET 0) p
+ CROSS JOIN LATERAL (
+       SELECT ARRAY(SELECT deadletters_get_event_id(l) FROM wh_dead_letters l
+                     WHERE left(l.perspective_name, 200) = p.key AND l.perspective_name = p.key
+                       AND l.source_table = 'wh_perspective_events'
+                       AND l.recovery_status = ANY (%(statuses)s::integer[])
+                     ORDER BY l.recovery_status LIMIT %(limit)s + 1) AS event_ids
+       OFFSET 0) unresolved
+ WHERE cardinality(unresolved.event_ids) <= %(limit)s
+"""
 
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
@@ -162,6 +181,11 @@ class Store:
         )
         first = letters.order_by("recovery_status").values("recovery_status")[:1]  # Ordering selects the index.
         return set(Perspective.objects.alias(first=first).filter(first__isnull=False).values_list("key", flat=True))
+
+    def count_given_up_events(self, limit: int) -> dict[str, int]:
+        """Count up to `limit` of each perspective's dead events whose letters are closed or purged, by key."""
+        rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "statuses": [int(status) for status in UNRESOLVED]})
+        return {row.key: row.events for row in rows}
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
         """See `deadletters_reorder_events`."""

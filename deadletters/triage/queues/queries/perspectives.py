@@ -29,8 +29,9 @@ class PerspectiveSummary:
 
     @property
     def behind(self) -> list[Status]:
-        """The perspectives that are behind for another reason than newly appended events."""
-        return [each for each in self.statuses if each.state not in (State.RETIRED, State.APPLYING, State.UP_TO_DATE)]
+        """The perspectives that are behind for another reason than newly appended events or a decision to give up."""
+        settled = (State.RETIRED, State.APPLYING, State.INCOMPLETE, State.UP_TO_DATE)
+        return [each for each in self.statuses if each.state not in settled]
 
     @property
     def needing_attention(self) -> list[str]:

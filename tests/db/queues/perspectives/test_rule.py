@@ -39,6 +39,7 @@ from tests.support.read_models import (
 
 SOLD = "test.Sold"
 """A later name of SALE."""
+SETTLED = (State.UP_TO_DATE, State.INCOMPLETE)
 STREAMS = "abc"
 
 
@@ -167,7 +168,7 @@ class Shop(RuleBasedStateMachine):
         applied = self.app.read()
         assert len(applied) == len(set(applied))
         status = get_all_statuses().get("sales")
-        if status is None or status.state != State.UP_TO_DATE:
+        if status is None or status.state not in SETTLED:
             return
         expected = [
             event.number
@@ -189,7 +190,7 @@ class Shop(RuleBasedStateMachine):
             if get_status().state in (State.NEEDS_REBUILD, State.REBUILD_STOPPED):
                 self.rebuild(len(STREAMS))
                 self.drain()
-            if get_status().state == State.UP_TO_DATE:
+            if get_status().state in SETTLED:
                 return
         pytest.fail(f"Still behind: {get_status()}")
 

@@ -1,5 +1,6 @@
 """A sequential perspective applies the events of all streams in order, and is rebuilt as a whole."""
 
+import re
 from uuid import uuid4
 
 import psycopg
@@ -20,6 +21,7 @@ from queues.perspectives.status import State
 from queues.store import controls
 from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.html import select_one
 from tests.support.locking import open_connection
 from tests.support.read_models import SALE, get_status, give_up, purge, sell, sell_with_sql
 
@@ -240,3 +242,41 @@ def test_letter_is_found_by_the_stream_of_its_event(app, admin_client):
     pages = [admin_client.get(reverse("deadletters:letter_list"), {"stream": name}) for name in ("order-1", "order-2")]
 
     assert [str(DeadLetter.objects.get().pk) in page.text for page in pages] == [True, False]
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_event_that_was_given_up_is_counted_even_after_a_rebuild(app, is_purged):
+    app.deploy(app.declare())
+    app.broken = {2}
+    sell(1, 2, 3)
+    drain()
+    assert get_status().given_up == 0
+
+    give_up(letter := DeadLetter.objects.get())
+    if is_purged:
+        purge(letter)
+    app.broken.clear()
+    drain()
+    reset()
+    drain()
+
+    assert app.read() == [1, 3]
+    assert get_status().states == [State.INCOMPLETE]
+    assert get_status().given_up == 1
+
+
+def test_queues_page_counts_only_the_events_that_were_given_up_and_links_to_their_letters(app, admin_client):
+    app.deploy(app.declare(after_death="continue"))
+    app.broken = {1, 2, 3}
+    sell(1, 2, 3)
+    drain()
+    *given_up, unresolved = DeadLetter.objects.all()
+    for letter in given_up:
+        give_up(letter)
+
+    state = select_one(admin_client.get("/queues/"), "#perspectives [data-state=incomplete]")
+
+    assert re.findall(r"\d+", state.text) == ["2"]
+    letters = admin_client.get(state.a["href"]).text
+    assert all(str(letter.pk) in letters for letter in given_up)
+    assert str(unresolved.pk) not in letters
