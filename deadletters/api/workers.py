@@ -58,7 +58,7 @@ _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id", "description_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings", "checks"], list),
     **dict.fromkeys(["fail_on_logged_error", "ignore_logged_errors"], list),
-    **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age"], int),
+    **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age", "visibility_timeout"], int),
     "routes": dict,
     "task_counts": dict,
     "fail_on_logged_exception": bool,
@@ -219,6 +219,7 @@ class Heartbeat(serializers.Serializer):
     build = CharField(required=False, allow_blank=True)
     destinations = ListField(child=CharField(), required=False)
     brokers = ListField(child=CharField(), required=False)
+    visibility_timeout = IntegerField(required=False, help_text="Seconds until the broker redelivers a lost message.")
     routes = DictField(child=CharField(), required=False, help_text="The queue to which each task is routed.")
     spool_id = CharField(required=False, allow_blank=True)
     spooled = IntegerField(required=False)

@@ -50,6 +50,7 @@ SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build
  CROSS JOIN LATERAL deadletters_get_token(l.dead_letter_id, l.cycle) t
   JOIN queues q ON q.source = coalesce(t.refusal_source, l.source_table) AND q.destination = l.destination
  WHERE l.recovery_status = {HELD} AND l.hold_reason = 'needs_build'
+   AND (q.build = '' OR deadletters_has_deployed(q.source, q.build))
    AND (SELECT count(*) FILTER (WHERE e.released_for_build = q.build) < {MAX_RELEASES_PER_BUILD}
                AND CASE WHEN q.build = '' THEN q.started_at > coalesce(t.refused_at, t.issued_at)
                         ELSE count(*) FILTER (WHERE e.refusal_build = q.build) = 0 END
@@ -99,7 +100,7 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
 def release_deployed(*, except_sources: Collection[str]) -> int:
     """Release a batch of the letters that need a build and have got one. Return their number.
 
-    All live workers of a letter's queue must run one build that has not refused the letter before.
+    All live workers of a letter's queue must run one deployed build that has not refused the letter before.
     If they have no common name for their build, they must all have started after the refusal. Skips locked letters.
     """
     if not SourceWorker.objects.live().exclude(source__in=except_sources).exists():

@@ -257,7 +257,7 @@ class Decision(StrEnum):
         "needs_build",
         _("The worker's build cannot run the task."),
         _(
-            "A new build on all workers of its queue ends the hold. If builds have no names, the first three "
+            "A new build on all workers of its source ends the hold. If builds have no names, the first three "
             "restarts of those workers do. You can also release the hold yourself."
         ),
     )

@@ -428,7 +428,10 @@ class RecoveryItem(models.Model):
 
 
 class Generation(models.Model):
-    """A deployed build of a service, with the message types and perspectives that it handles.
+    """A build of a service, with the message types and perspectives that it handles.
+
+    `deployed_at` is when all live workers first reported this build or a later one. For a source without workers, it is
+    when a failure first named the build. Whatever waits for a build waits for this.
 
     A new build retries open letters in case it fixes them. If there was nothing to retry, `retries_ended_at` is set
     without `retries_started_at`.
@@ -445,6 +448,7 @@ class Generation(models.Model):
     perspectives = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
+    deployed_at = models.DateTimeField(null=True)
     retries_started_at = models.DateTimeField(null=True)
     retries_ended_at = models.DateTimeField(null=True)
 
@@ -455,7 +459,7 @@ class Generation(models.Model):
             models.UniqueConstraint(name="deadletters_generations_unique", fields=["service", "build", "source"]),
         ]
         indexes = [
-            # For deployment markers on charts and the list of recent builds.
+            # For the list of recent builds.
             models.Index(name="deadletters_generations_newest", fields=["-first_seen_at"]),
             models.Index(name="deadletters_generations_source", fields=["source", "-last_seen_at"]),
         ]

@@ -130,6 +130,7 @@ class SourceWorker(models.Model):
         destinations: The queues for which it claims recoveries.
         routes: The queue to which its code sends each task.
         brokers: The addresses of its broker, without credentials.
+        visibility_timeout: Seconds until its broker delivers a message again that a killed worker had taken.
         spool_id: The same for all workers that use one spool, or "" if it is unknown.
         spooled: Records that are waiting to be sent.
         refused: Records that the dashboard has refused, and the worker keeps.
@@ -153,6 +154,7 @@ class SourceWorker(models.Model):
     destinations = ArrayField(models.TextField(), default=list)
     routes = models.JSONField(db_default=models.Value({}, models.JSONField()))
     brokers = ArrayField(models.TextField(), default=list)
+    visibility_timeout = models.IntegerField(db_default=0)
     spool_id = models.TextField(db_default="")
     spooled = models.BigIntegerField(db_default=0)
     refused = models.BigIntegerField(db_default=0)
@@ -192,7 +194,10 @@ class SourceWorker(models.Model):
         required_db_vendor = "postgresql"
         default_permissions = ()
         constraints = [models.UniqueConstraint(name="deadletters_workers_id", fields=["source", "worker_id"])]
-        indexes = [models.Index(name="deadletters_workers_first_seen", fields=["source", "first_seen_at"])]
+        indexes = [
+            models.Index(name="deadletters_workers_first_seen", fields=["source", "first_seen_at"]),
+            models.Index(name="deadletters_workers_visibility", fields=["source", "visibility_timeout"]),
+        ]
 
 
 class Poller(models.Model):

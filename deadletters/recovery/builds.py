@@ -1,22 +1,25 @@
 """Register deployed builds and retry dead letters on new ones.
 
+A build is *deployed* when all live workers report it. Until then old workers can still dead-letter messages, and a
+deployment cannot be told from builds that are named after their pods. This module records that moment in
+`Generation.deployed_at`, and everything that waits for a build reads it.
+
 A new build may have fixed an error, so each eligible group gets one *build retry* on it, with a canary. A restart or
-a rollback is not a new build, and neither is a build without a name. The retry waits until all live workers of the
-service report the build. Until then old workers can still dead-letter messages, and a deployment cannot be told from
-builds that are named after their pods. `build_retries.sql` defines which letters are eligible.
+a rollback is not a new build, and neither is a build without a name. `build_retries.sql` defines which letters are
+eligible.
 
 Other sources have builds of their own, which retry only the groups that are marked as fixed in them.
 """
 
 import json
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, transaction
-from django.db.models import BooleanField, F, Func, Q
+from django.db.models import BooleanField, Exists, F, Func, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record
@@ -26,6 +29,7 @@ from deadletters.base.timeouts import is_timeout
 from deadletters.connectors import refusals
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
+from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
 from deadletters.models.sources import IS_LIVE_SQL, WORKER_TIMEOUT
@@ -53,7 +57,7 @@ MAX_RELEASE_BATCHES = 100
 
 
 def check() -> int:
-    """Register the builds of live workers, end the mutes that waited for them, and start the recoveries they allow.
+    """Record which builds are deployed, end the waits for them, and start the recoveries that they allow.
 
     Safe to call concurrently. If a check is interrupted, the next one continues its work.
 
@@ -69,20 +73,19 @@ def check() -> int:
             log.error("build_not_registered", service=build.service, error=error_message(error))
     _register_source_builds()
     refingerprint.update_groups()  # Creates the groups of new letters, and registers the builds that they name.
+    unsettled = _get_unsettled_sources()
+    current = Generation.objects.filter(pk__in=[*_list_project_builds(live), *_list_source_builds(unsettled)])
+    _mark_deployed(current)
     _unmute_groups()
-    _release_refused()
+    _release_refused(unsettled)
     if not is_recovery_enabled():  # The build retries stay pending.
         return 0
 
-    builds_per_service = Counter(build.service for build in live.values())
-    named = Generation.objects.filter(pk__in=live).exclude(build=UNVERSIONED)
-    started = sum(
-        _retry_on_build(generation.pk)
-        for generation in named.filter(retries_ended_at=None).order_by("first_seen_at", "pk")
-        if builds_per_service[generation.service] == 1
-    )
+    named = current.filter(deployed_at__isnull=False).exclude(build=UNVERSIONED)
+    pending = named.filter(source="", retries_ended_at=None).order_by("first_seen_at", "pk")
+    started = sum(_retry_on_build(generation.pk) for generation in pending)
     # A group can be marked as fixed in a build that has already been retried.
-    for source, name in [*named.order_by("build").values_list("source", "build").distinct(), *_get_source_builds()]:
+    for source, name in named.order_by("source", "build").values_list("source", "build").distinct():
         with transaction.atomic():
             started += _start_build_retries(
                 build_retries.build_retry_fixed_groups(name, source, GROUPS_PER_TRANSACTION), name, source
@@ -138,9 +141,8 @@ def _get_unsettled_sources() -> set[str]:
     return unsettled
 
 
-def _release_refused() -> None:
+def _release_refused(unsettled: Collection[str]) -> None:
     """Release the letters that needed a build. A group has one retry on that build, so this must come first."""
-    unsettled = _get_unsettled_sources()
     try:
         for _ in range(MAX_RELEASE_BATCHES):
             if not refusals.release_deployed(except_sources=unsettled):
@@ -151,21 +153,40 @@ def _release_refused() -> None:
         log.warning("release_timed_out")
 
 
-def _get_source_builds() -> Iterator[tuple[str, str]]:
-    """Yield each source that runs a single named build, with that build.
+def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
+    """Return the ids of the live builds of this project that no service is still rolling out."""
+    builds_per_service = Counter(build.service for build in live.values())
+    # Groups wait for a build by name, whichever service handles their letters.
+    rolling = {build.name for build in live.values() if builds_per_service[build.service] > 1}
+    return [pk for pk, build in live.items() if build.name not in rolling]
+
+
+def _list_source_builds(unsettled: Collection[str]) -> list[int]:
+    """Return the id of the build of each source that runs a single one.
 
     That is the build of all its live workers or, for a source without workers, the build of its latest failure.
     """
     summaries = summarize_workers()
-    unsettled = _get_unsettled_sources()
+    ids: list[int] = []
     for source, connector in load_all_connectors().items():
+        if source in unsettled:
+            continue
+        generations = Generation.objects.filter(source=source)
         if has_workers(connector):
-            builds = [] if source in unsettled else [summaries[source].build]
-        else:
-            latest = Generation.objects.filter(source=source).order_by("-last_seen_at")[:1]
-            builds = [generation.build for generation in latest]
-        if len(builds) == 1 and builds[0] not in ("", UNVERSIONED):
-            yield source, builds[0]
+            generations = generations.filter(service=source, build=summaries[source].build)
+        ids += generations.order_by("-last_seen_at").values_list("pk", flat=True)[:1]
+    return ids
+
+
+@transaction.atomic
+def _mark_deployed(current: QuerySet[Generation]) -> None:
+    """Mark builds as deployed, with the earlier ones that they have overtaken. Locked rows wait for the next check."""
+    successors = current.filter(
+        source=OuterRef("source"), service=OuterRef("service"), first_seen_at__gte=OuterRef("first_seen_at")
+    )
+    due = Generation.objects.filter(Exists(successors), deployed_at=None).select_for_update(skip_locked=True)
+    if ids := list(due.values_list("pk", flat=True)):
+        Generation.objects.filter(pk__in=ids).update(deployed_at=Now())
 
 
 @transaction.atomic
@@ -184,6 +205,7 @@ def _unmute_groups() -> None:
             before={"muted_until_generation": build},
             after={"muted_until_generation": None},
         )
+        apply.enqueue_group_update(group_id)
 
 
 def _retry_on_build(generation_id: int) -> int:

@@ -8,10 +8,12 @@ from uuid import UUID, uuid4
 
 from django.contrib.auth.models import Group, User
 from django.db import connection
+from django.db.models.functions import Now
 
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
+    Generation,
     ItemState,
     Occurrence,
     RecoveryItem,
@@ -174,3 +176,8 @@ def create_run_item(
     return RecoveryItem.objects.create(
         item_id=uuid4(), run=run, dead_letter_id=letter.pk, position=position, state=state, **values
     )
+
+
+def create_build(**fields: Any) -> Generation:
+    """Create a build that was deployed as soon as it was seen."""
+    return Generation.objects.create(**{"deployed_at": fields.get("first_seen_at", Now()), **fields})

@@ -1,11 +1,13 @@
 """Identify the broker of a Celery app, so that a task is never recovered to the broker of another app."""
 
+import math
 from functools import cache
 
 from celery import Celery
 from kombu.connection import Connection
 
 from deadletters.common.connections import get_broker_timeouts
+from deadletters.common.heartbeats import DEFAULT_VISIBILITY_TIMEOUTS
 
 _PREFIX_OPTIONS = ("region", "master_name", "global_keyprefix", "queue_name_prefix")
 """Transport options that separate the queues of apps with the same broker URL."""
@@ -20,6 +22,19 @@ def describe_broker(app: Celery) -> str:
 def get_broker_addresses(app: Celery) -> list[str]:
     """Return every address that the app has for its broker, starting with the one that it publishes to."""
     return [*_list_addresses(app.connection_for_write()), *_list_addresses(app.connection_for_read())]
+
+
+@cache
+def get_visibility_timeout(app: Celery) -> int:
+    """Return the seconds after which the broker delivers a message again that a killed worker had taken."""
+    connection = app.connection_for_read()
+    default = DEFAULT_VISIBILITY_TIMEOUTS.get(connection.transport.driver_type)
+    if default is None:
+        return 0
+    try:
+        return math.ceil(float(connection.transport_options["visibility_timeout"]))
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return default
 
 
 def connect_for_recovery(app: Celery, timeout: float) -> Connection:

@@ -14,7 +14,7 @@ from kombu.entity import Queue
 
 from deadletters.client import check_task
 from deadletters.client.logs import log, reset_repeats
-from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
+from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses, get_visibility_timeout
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.backoff import Backoff
@@ -355,6 +355,7 @@ class Reporter(threading.Thread):
             "destinations": list(list_own_destinations(self.worker.get_queues(), is_amqp=is_amqp)),
             "routes": self.routes,
             "brokers": self.brokers,
+            "visibility_timeout": get_visibility_timeout(self.worker.app),
             "spool_id": "" if self.spool.count_unwritten() else self.spool.read_id(),  # Memory is not handed on.
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,

@@ -13,12 +13,13 @@ from django.db.models import Case, Exists, OuterRef, Q, When, Window
 from django.db.models.functions import RowNumber
 
 from deadletters.client.messaging.routes import MAX_ROUTES
-from deadletters.common.heartbeats import DESCRIPTION_FIELDS
+from deadletters.common.heartbeats import DEFAULT_VISIBILITY_TIMEOUTS, DESCRIPTION_FIELDS
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.rows import MAX_BUILD_LENGTH
+from deadletters.lifecycle.rules import MAX_RETRY_DELAY
 from deadletters.models import Poller, SourceWorker, TaskDelivery
 from deadletters.models.reception import HEARD_UNTIL
 from deadletters.models.sources import WORKER_TIMEOUT
@@ -57,6 +58,7 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
         for task, queue in islice(routes.items(), MAX_ROUTES)
     },
     "brokers": lambda addresses: [_clean(address) for address in addresses[:MAX_BROKERS]],
+    "visibility_timeout": lambda seconds: min(max(seconds, 0), int(MAX_RETRY_DELAY.total_seconds())),
     "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
     **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),
     "fail_on_logged_exception": bool,
@@ -114,7 +116,7 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
     if last_sequence is None:
         if description_id and not description:
             return None
-        values = clean_status(description) | {"description_digest": digest or ""}
+        values = _get_defaults(description) | clean_status(description) | {"description_digest": digest or ""}
         worker, is_new = SourceWorker.objects.defer("routes").update_or_create(
             values, source=source, worker_id=worker_id
         )
@@ -130,6 +132,12 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
         if counts := status.get("task_counts"):
             add_counts(source, counts, max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS)
     return description_id
+
+
+def _get_defaults(description: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values that follow from a worker's brokers, unless it reports others."""
+    timeouts = [DEFAULT_VISIBILITY_TIMEOUTS.get(url.partition(":")[0], 0) for url in description.get("brokers", [])]
+    return {"visibility_timeout": max(timeouts)} if timeouts else {}
 
 
 def _hash(value: object) -> str:

@@ -38,7 +38,7 @@ from queues.models import OutboxMessage, ServiceInstance
 from tests.support.admin_rows import admin_url
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
 from tests.support.draining import drain
-from tests.support.factories import create_letter, create_run, create_user
+from tests.support.factories import create_build, create_letter, create_run, create_user
 from tests.support.notifications import receive_mail, receive_webhooks
 
 pytestmark = pytest.mark.django_db
@@ -232,7 +232,7 @@ def test_mute_ends_when_its_build_is_deployed(webhooks, model):
     model.objects.update(muted_until_generation="b2")
 
     for build, expected in [("b1", 0), ("b2", 1)]:
-        builds.register(service="shop", build=build, types=[])
+        create_build(service="shop", build=build)
         builds.check()
         check()
         assert len(webhooks) == expected
@@ -241,7 +241,7 @@ def test_mute_ends_when_its_build_is_deployed(webhooks, model):
 def test_end_of_a_group_mute_is_audited_once(fail):
     group = fail()
     FailureGroup.objects.update(muted_until_generation="b2")
-    builds.register(service="shop", build="b2", types=[])
+    create_build(service="shop", build="b2")
 
     builds.check()
     builds.check()

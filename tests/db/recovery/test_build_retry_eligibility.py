@@ -10,14 +10,13 @@ from deadletters.models import (
     DeadLetter,
     Disposition,
     FailureGroup,
-    Generation,
     GroupFingerprint,
     RecoveryPolicy,
     RecoveryStatus,
 )
 from deadletters.recovery.queries import build_retries
 from deadletters.triage.groups import rollup
-from tests.support.factories import create_letter
+from tests.support.factories import create_build, create_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -31,8 +30,8 @@ def group() -> FailureGroup:
     """Create a group, and register an old and a new build."""
     group = FailureGroup.objects.create(group_id=uuid4(), title="ValueError")
     GroupFingerprint.objects.create(fingerprint=FINGERPRINT, version=2, group=group)
-    Generation.objects.create(service="shop", build=OLD, types=[TYPE], perspectives=["totals"])
-    Generation.objects.create(service="shop", build=NEW, types=[TYPE], perspectives=["totals"])
+    create_build(service="shop", build=OLD, types=[TYPE], perspectives=["totals"])
+    create_build(service="shop", build=NEW, types=[TYPE], perspectives=["totals"])
     return group
 
 
@@ -120,11 +119,11 @@ def test_earlier_failure_on_the_same_build_is_ineligible(group):
 
 
 def test_outbox_letter_belongs_to_its_own_service(group):
-    Generation.objects.create(service="bank", build="bank-7")
+    create_build(service="bank", build="bank-7")
     create_group_letter(source_table="wh_outbox", generation="bank-7")
     assert not is_retried(group)
 
-    Generation.objects.create(service="bank", build=NEW)
+    create_build(service="bank", build=NEW)
     assert is_retried(group)
 
 

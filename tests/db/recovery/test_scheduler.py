@@ -11,7 +11,6 @@ from deadletters.models import (
     DeadLetter,
     Disposition,
     FailureGroup,
-    Generation,
     RecoveryItem,
     RecoveryPolicy,
     RecoveryRun,
@@ -28,6 +27,7 @@ from deadletters.triage.letters import services
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
+from tests.support.factories import create_build
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 
@@ -169,7 +169,7 @@ def test_letter_waits_for_its_build(target):
     wait = refreshed(letter).next_recovery_at - timezone.now()
     assert timedelta(minutes=59) < wait <= timedelta(hours=1)
 
-    Generation.objects.create(service="shop", build="build-9")
+    create_build(service="shop", build="build-9")
     DeadLetter.objects.update(next_recovery_at=timezone.now())
     scan()
     assert scheduled_letter_ids() == [id_set(letter)]

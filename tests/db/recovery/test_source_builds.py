@@ -1,6 +1,7 @@
 """The builds of remote sources and connectors concern only their own letters."""
 
 from datetime import timedelta
+from importlib import import_module
 
 import pytest
 from django.db.models import F
@@ -15,6 +16,7 @@ from deadletters.models import (
     DeadLetter,
     FailureGroup,
     Generation,
+    RecoveryPolicy,
     RecoveryRun,
     RemoteSource,
     SourceToken,
@@ -26,10 +28,12 @@ from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_latest_builds
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.groups.services import change_group
+from queues.db import execute, fetch_value
+from queues.models import ServiceInstance
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
-from tests.support.factories import create_user
+from tests.support.factories import create_build, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -171,7 +175,7 @@ def test_only_the_fixed_source_can_regress_on_the_build():
 def test_group_regresses_on_a_build_that_followed_the_fix(source, build, state):
     fail(source, "1.1")
     triage(FIXED)
-    Generation.objects.create(source=source, service=source, build="1.2", first_seen_at=timezone.now())
+    create_build(source=source, service=source, build="1.2", first_seen_at=timezone.now())
 
     fail(source, build, failed_at=timezone.now())
 
@@ -181,7 +185,7 @@ def test_group_regresses_on_a_build_that_followed_the_fix(source, build, state):
 @pytest.mark.parametrize("changes", [FIXED, {"muted_until_generation": "1.2"}])
 def test_old_build_of_another_source_ends_neither_fix_nor_mute(changes):
     for build in ("1.2", "2.0"):
-        Generation.objects.create(source="shop", service="shop", build=build, first_seen_at=timezone.now())
+        create_build(source="shop", service="shop", build=build, first_seen_at=timezone.now())
     fail("billing", "1.1"), fail("shop", "2.0")
     triage(changes)
 
@@ -199,7 +203,7 @@ def test_later_build_does_not_regress_until_its_own_source_has_had_the_fix():
     triage(FIXED)
     for source in ("", "shop"):
         for build in ("1.2", "1.3"):
-            Generation.objects.create(source=source, service="shop", build=build, first_seen_at=timezone.now())
+            create_build(source=source, service="shop", build=build, first_seen_at=timezone.now())
 
     fail("billing", "1.3", failed_at=timezone.now())
 
@@ -255,10 +259,132 @@ def test_stopped_build_retry_stays_stopped_when_its_source_gains_or_loses_worker
 
 @pytest.mark.parametrize(("source", "deployed"), [("partner", ["1.1"]), ("billing", [])])
 def test_connector_keeps_the_projects_builds_from_before_its_first_worker(sql, source, deployed):
-    Generation.objects.create(service="shop", build="1.1", first_seen_at=Now() - timedelta(days=1))
+    create_build(service="shop", build="1.1", first_seen_at=Now() - timedelta(days=1))
     create_worker(source, build="1.2", first_seen_at=Now() - timedelta(hours=1))
     deploy_project("1.3")
     builds.check()
 
     rows = sql("SELECT b FROM unnest(ARRAY['1.1', '1.3']) b WHERE deadletters_has_deployed(%s, b)", source)
     assert [row["b"] for row in rows] == deployed
+
+
+def roll_out(source, build):
+    """Start a worker of a source or, for "", of this project. Return a function that stops it."""
+    if source:
+        workers = SourceWorker.objects.filter(pk=create_worker(source, build=build).pk)
+    else:
+        workers = ServiceInstance.objects.filter(pk=report_worker("app", generation=build, types=[], perspectives={}))
+    builds.check()
+    return workers.delete
+
+
+def has_deployed(source, build):
+    builds.check()
+    return fetch_value("SELECT deadletters_has_deployed(%s, %s)", [source, build])
+
+
+def awaits_fix(letter):
+    return fetch_value("SELECT deadletters_awaits_fix(%s, '1.2', now())", [letter.pk])
+
+
+@pytest.mark.parametrize("source", ["", "billing"])
+def test_build_is_deployed_when_all_live_workers_report_it(source):
+    stop_old = roll_out(source, "1.1")
+    roll_out(source, "1.2")
+    assert not has_deployed(source, "1.2")
+
+    stop_old()
+    assert has_deployed(source, "1.2")
+
+
+@pytest.mark.parametrize("source", ["", "billing"])
+def test_unfinished_rollout_is_deployed_by_a_later_build_but_not_by_a_rollback(source):
+    stop_old = roll_out(source, "1.1")
+    roll_out(source, "1.2")()
+    assert not has_deployed(source, "1.2")
+
+    roll_out(source, "1.3")
+    stop_old()
+    assert has_deployed(source, "1.2")
+
+
+def test_build_of_the_project_waits_for_each_service_that_is_rolling_it_out():
+    stop_old = roll_out("", "1.1")
+    deploy_project("1.2")
+    roll_out("", "1.2")
+    assert not has_deployed("", "1.2")
+
+    stop_old()
+    assert has_deployed("", "1.2")
+
+
+def test_failure_on_a_build_in_its_rollout_ends_no_mute():
+    stop_old = roll_out("billing", "1.1")
+    fail("billing", "1.1")
+    group = triage({"muted_until_generation": "1.2"})
+    roll_out("billing", "1.2")
+    fail("billing", "1.2", failure=OTHER_ERROR)
+    assert FailureGroup.objects.get(pk=group.pk).muted_until_generation == "1.2"
+
+    stop_old()
+    builds.check()
+    assert FailureGroup.objects.get(pk=group.pk).muted_until_generation is None
+
+
+def test_policy_resumes_as_soon_as_the_mute_ends():
+    RecoveryPolicy.objects.create(
+        name="All", source="billing", cause="imported", is_automatic=True, max_recoveries=3, cooldown_seconds=0
+    )
+    letter = fail("billing", "1.1")
+    triage({"muted_until_generation": "1.2"})
+
+    roll_out("billing", "1.2")
+
+    letter.refresh_from_db()
+    assert letter.next_recovery_at <= timezone.now()
+
+
+def test_letter_awaits_its_fix_until_the_run_exists(monkeypatch):
+    stop_old = roll_out("billing", "1.1")
+    letter = fail("billing", "1.1")
+    triage(FIXED)
+    assert awaits_fix(letter), "before the rollout"
+
+    roll_out("billing", "1.2")
+    assert awaits_fix(letter), "during the rollout"
+
+    stop_old()
+    with monkeypatch.context() as patch:
+        patch.setattr(builds, "is_recovery_enabled", lambda: False)
+        assert has_deployed("billing", "1.2")
+    assert awaits_fix(letter), "after the rollout"
+
+    assert builds.check() == 1
+    assert not awaits_fix(letter)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_letter_awaits_a_fix_in_a_deployed_build_only_while_that_is_current(is_replaced):
+    letter = fail("billing", "1.1")
+    stop = roll_out("billing", "1.2")
+    if is_replaced:
+        stop()
+        roll_out("billing", "1.3")
+    triage(FIXED)
+
+    assert awaits_fix(letter) is not is_replaced
+    assert builds.check() == (0 if is_replaced else 1)
+
+
+def test_upgrade_leaves_only_an_unfinished_rollout_undeployed():
+    stop = roll_out("billing", "1.0")
+    stop()
+    roll_out("billing", "1.1"), roll_out("billing", "1.2"), fail("partner", "a"), fail("partner", "b")
+    for age, build in enumerate(["1.2", "1.1", "1.0"]):
+        Generation.objects.filter(build=build).update(first_seen_at=Now() - timedelta(days=age))
+    Generation.objects.filter(build="1.0").update(last_seen_at=Now() - timedelta(days=1))
+    Generation.objects.update(deployed_at=None)
+
+    execute(import_module("deadletters.migrations.0051_rollouts_and_visibility_timeouts").MARK_DEPLOYED)
+
+    assert Generation.objects.get(deployed_at=None).build == "1.2"

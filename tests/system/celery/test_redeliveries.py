@@ -1,11 +1,18 @@
 """A letter follows the later deliveries of its task."""
 
 import json
+from datetime import timedelta
+from uuid import uuid4
 
 import pytest
+from django.utils import timezone
 from redis import Redis
 
+from deadletters.lifecycle.rules import OUTCOME_TIMEOUT
 from deadletters.models import DeadLetter, MessageSuccess, RecoveryStatus
+from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.letters import services
+from queues.db import fetch_value
 from tests.support.connector_sources import SQSSource
 from tests.support.connectors import import_from_source
 from tests.support.workers import eventually
@@ -61,3 +68,34 @@ def test_redelivery_that_logs_a_problem_does_not_close_the_letter_of_a_death(dep
     eventually(MessageSuccess.objects.exists, "the redelivery has returned")
     project.wait_for_letter(task_id)
     assert get_state(task_id) == (RecoveryStatus.PENDING, {"may_have_run", "done_before"})
+
+
+@pytest.mark.parametrize("reporting", ["direct", "http"])
+def test_recovery_that_a_killed_worker_had_prefetched_runs_once_without_a_person(deploy, settings, reporting):
+    prefix, visibility_timeout = f"{uuid4().hex}-", timedelta(hours=3)
+    options = {"global_keyprefix": prefix, "polling_interval": 0.1, "visibility_timeout": visibility_timeout.seconds}
+    project = Project(deploy, Setup("threads", reporting=reporting), CELERY_BROKER_TRANSPORT_OPTIONS=options)
+    task_id = project.send("fail")
+    letter = project.wait_for_letter(task_id)
+    project.deployment.fix()
+    for _ in range(3):  # These fill the pool.
+        project.wait_for("acknowledged", project.send("wait_for_release"))
+    services.recover(dead_letter_id=letter.pk, user=project.user)
+    project.deployment.call("publish_recoveries")
+    project.wait_for_letter(task_id, redelivered_at__isnull=False)
+
+    with Redis(unix_socket_path=settings.CELERY_BROKER_URL.removeprefix("redis+socket://")) as valkey:
+        index = f"{prefix}unacked_index"
+        tags = eventually(lambda: valkey.zrange(index, 0, -1), "the worker has prefetched the recovery")
+        project.deployment.kill_worker()
+
+        # The visibility timeout passes, for the dashboard and then for the broker.
+        later = timezone.now() + visibility_timeout + timedelta(minutes=5)
+        assert fetch_value("SELECT deadletters_time_out_receipts(10, %s, %s)", [OUTCOME_TIMEOUT, later]) == 0
+        assert get_wait(DeadLetter.objects.get(pk=letter.pk), now=later).until > later
+        valkey.zadd(index, dict.fromkeys(tags, 1))
+    project.deployment.restart_worker()
+
+    project.wait_for_letter(task_id, recovery_status=RecoveryStatus.RECOVERED)
+    project.deployment.stop_worker()
+    assert project.count("finished", task_id) == 1

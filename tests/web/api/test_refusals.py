@@ -245,3 +245,16 @@ def test_names_of_a_refusal_keep_masking_the_letter(worker, operator, page):
     assert secret not in hide_secrets(letter.pk, f"Invalid: {secret}")
     assert secret not in get_draft(dead_letter_id=letter.pk, user=lead).text
     assert fetch_value("SELECT payload FROM deadletters_search_entries") is None
+
+
+def test_refused_letter_waits_for_the_workers_of_other_queues(policy):
+    old, other = deploy("1"), RemoteWorker()
+    other.beat(build="1", destinations=["other"])
+    old.fail(build="1")
+    refuse(old, *claim_automatic(old), build="1")
+    old.beat(is_stopped=True)
+    new = deploy("2", is_rolling=True)
+    assert not claim_automatic(new)
+
+    other.beat(is_stopped=True)
+    assert len(claim_automatic(new)) == 1

@@ -23,7 +23,6 @@ from deadletters.models import (
     DeadLetter,
     Disposition,
     FailureGroup,
-    Generation,
     LegalHold,
     OperatorAction,
     RecoveryPolicy,
@@ -51,7 +50,7 @@ from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
 from tests.support.api import APIClient
 from tests.support.changes import table_checksums
-from tests.support.factories import create_letter, create_run, create_user
+from tests.support.factories import create_build, create_letter, create_run, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
 from tests.support.protocol import RemoteWorker
 from tests.support.rows import insert_row
@@ -518,7 +517,7 @@ def test_fix_retries_only_sources_that_its_user_may_recover(stranger, admin_user
     other = create_in_group(OUTBOX, cause="terminal")
 
     assert (get_restriction(own), get_restriction(other)) == ("awaits_build", None)
-    Generation.objects.create(service="shop", build="build-2", types=[own.message_type])
+    create_build(service="shop", build="build-2", types=[own.message_type])
     assert list(build_retries.build_retry_letters(group.pk, "build-2")) == [own]
     FailureGroup.objects.update(fixed_sources=None)
     assert set(build_retries.build_retry_letters(group.pk, "build-2")) == {own, other}
@@ -529,7 +528,7 @@ def test_fix_leaves_the_letters_of_other_sources_to_their_policy(member):
     change_group(group_id=group.pk, user=member, changes=FIXED)
     automatic, _manual = create_in_group(OUTBOX), create_in_group(OUTBOX, cause="terminal")
     for build in ("build-2", "build-3"):
-        Generation.objects.create(service="shop", build=build, types=[automatic.message_type])
+        create_build(service="shop", build=build, types=[automatic.message_type])
 
     assert automatic not in build_retries.build_retry_letters(group.pk, "build-2")
     assert list(build_retries.build_retry_letters(group.pk, "build-3")) == [automatic]

@@ -11,11 +11,11 @@ from django.utils import timezone
 
 from deadletters.base.display import links
 from deadletters.checks import check_links
-from deadletters.models import FailureGroup, Generation, GroupHour
+from deadletters.models import FailureGroup, GroupHour
 from deadletters.standalone.config_file import read_config_file
 from deadletters.triage.groups import refingerprint, rollup
 from queues.masking.text import MASK
-from tests.support.factories import create_letter
+from tests.support.factories import create_build, create_letter
 from tests.support.html import get_links, get_text
 
 SHOP = {
@@ -46,7 +46,7 @@ def open_group(page, query=""):
 
 def deploy(*builds, service="queues"):
     for age, build in enumerate(reversed(builds), 1):
-        Generation.objects.create(service=service, build=build, first_seen_at=timezone.now() - timedelta(days=age))
+        create_build(service=service, build=build, first_seen_at=timezone.now() - timedelta(days=age))
 
 
 def fail(build, hours_ago, **fields):
@@ -161,9 +161,7 @@ def test_frames_of_other_languages_are_linked(page):
 def test_first_build_is_compared_with_the_previous_one_of_its_source(page):
     deploy("1", "2", "unversioned", "3", "4")
     deploy("other", "a", "b", service="mailer")
-    Generation.objects.create(
-        source="billing", service="billing", build="b1", first_seen_at=timezone.now() - timedelta(days=9)
-    )
+    create_build(source="billing", service="billing", build="b1", first_seen_at=timezone.now() - timedelta(days=9))
     fail("4", 5)
     fail("3", 5)
     fail("4", 1)

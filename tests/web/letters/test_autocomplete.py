@@ -2,9 +2,8 @@
 
 import pytest
 
-from deadletters.models import Generation
 from deadletters.triage.groups import rollup
-from tests.support.factories import create_letter
+from tests.support.factories import create_build, create_letter
 from tests.support.html import HTMX, select
 
 pytestmark = pytest.mark.django_db
@@ -40,7 +39,7 @@ def test_stored_values_are_listed_with_prefix_matches_first(page):
     for name in ("shop.Charge", "billing.ChargeCard", "Charge.Back"):
         create_letter(message_type=name, error=f"ValueError: {name}", destination="topic/eu", source_table="wh_outbox")
     create_letter(owner="vera", subjects=[("order", "1")])
-    Generation.objects.create(service="shop", build="2026.1")
+    create_build(service="shop", build="2026.1")
     rollup.roll_up()
 
     types = get_suggestions(page, "type:charge")

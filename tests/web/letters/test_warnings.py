@@ -16,7 +16,6 @@ from deadletters.lifecycle.rules import Decision
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
-    Generation,
     RecoveryPolicy,
     RecoveryRun,
     RecoveryStatus,
@@ -41,6 +40,7 @@ from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
+from tests.support.factories import create_build
 from tests.support.html import get_form_data, get_text, select
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, reason_counts
 from tests.support.scheduling import scan
@@ -128,7 +128,7 @@ def test_only_a_letter_without_warnings_is_recovered_automatically(memory, opera
     is_automatic = create is failed_again_without_a_warning
     refingerprint.update_groups()
     FailureGroup.objects.update(state="fixed", fixed_in_generation="b-2")
-    Generation.objects.create(service="shop", build="b-2")
+    create_build(service="shop", build="b-2")
     letter.refresh_from_db()
 
     assert (

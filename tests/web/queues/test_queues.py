@@ -6,10 +6,10 @@ from uuid import UUID, uuid4
 import pytest
 from django.urls import reverse
 
-from deadletters.models import Generation, OperatorAction
+from deadletters.models import OperatorAction
 from deadletters.triage.queues.queries import depth, pauses, streams
 from queues.models import Destination, SourcePause, Stream
-from tests.support.factories import create_letter, create_run
+from tests.support.factories import create_build, create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 from tests.support.queued import (
     block_stream,
@@ -287,7 +287,7 @@ def test_celery_worker_is_listed_and_counted_once_with_the_activity_of_its_pool(
 
 def test_build_links_to_its_build_retries(page):
     for build in ("build-1", "build-2 & more"):
-        Generation.objects.create(service="shop", build=build)
+        create_build(service="shop", build=build)
     letters = [create_letter()]
     build_retry = create_run(
         letters, kind="build_retry", generation="build-2 & more", group_id=uuid4(), states=["recovered"]
@@ -301,7 +301,7 @@ def test_build_links_to_its_build_retries(page):
 
 def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):
     for number in range(12):
-        Generation.objects.create(service="shop", build=f"build-{number}")
+        create_build(service="shop", build=f"build-{number}")
 
     with django_assert_max_num_queries(30):
         response = page.get("/queues/workers/")

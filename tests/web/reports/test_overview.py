@@ -8,12 +8,12 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, Generation, ItemState, Occurrence, OperatorAction, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, ItemState, Occurrence, OperatorAction, RecoveryStatus, RunState
 from deadletters.reports import overview as queries
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
-from tests.support.factories import NOON, create_letter, create_run
+from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles
 from tests.support.html import HTMX, get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW, count_listed_letters, create_visit, get_section, get_section_value
@@ -109,7 +109,7 @@ def test_chart_keeps_the_chosen_range_when_it_refreshes(page):
 
 
 def test_chart_marks_deployments(page):
-    Generation.objects.create(service="shop", build="build-77", first_seen_at=timezone.now() - timedelta(minutes=9))
+    create_build(service="shop", build="build-77", first_seen_at=timezone.now() - timedelta(minutes=9))
 
     assert "build-77" in get_text(get_section(page, "failures"), "svg .mark")
 
@@ -134,8 +134,8 @@ def test_only_active_runs_are_listed(page):
 
 
 def test_builds_show_their_status_and_build_retries(page):
-    Generation.objects.create(service="shop", build="build-1", first_seen_at=NOON - timedelta(days=1))
-    Generation.objects.create(service="shop", build="build-2", first_seen_at=NOON)
+    create_build(service="shop", build="build-1", first_seen_at=NOON - timedelta(days=1))
+    create_build(service="shop", build="build-2", first_seen_at=NOON)
     create_worker(timezone.now(), "build-2")
     fields = {"kind": "build_retry", "generation": "build-2", "state": RunState.FINISHED, "group_id": uuid4()}
     create_run([create_letter()], states=[ItemState.RECOVERED], **fields)
@@ -197,7 +197,7 @@ def test_query_counts_do_not_grow_with_rows(page, operator):
             group = create_group()
             letter = add_letter(group, subjects=[("order", group.title)])
             run = create_run([letter], state=RunState.RUNNING, group_id=group.pk)
-            Generation.objects.create(service="shop", build=group.title)
+            create_build(service="shop", build=group.title)
             targets = {"dead_letter_id": letter.pk, "group_id": group.pk, "run_id": run.pk}
             OperatorAction.objects.create(actor="ann", actor_id="0", action="triage", **targets)
         rollup.roll_up()
@@ -215,7 +215,7 @@ def test_hostile_text_is_escaped_and_masked(page, name):
     letter = create_letter_aged(1, error=f"X: {text}", message_type=text, subjects=[(text, text)], generation=text)
     create_run([letter], state=RunState.RUNNING, scope_label=text, actor=text)
     create_letter_aged(90, error=f"X: {text}", status=RecoveryStatus.RECOVERED)
-    Generation.objects.create(service=text, build=text)
+    create_build(service=text, build=text)
     rollup.roll_up()
 
     response = get_section(page, name)

@@ -1,6 +1,6 @@
 -- Register builds, and select the letters to retry on a new build.
 
--- Returns the letters of a group that are eligible for a retry on a build. A build retry does not count against the policy.
+-- Returns the letters that are eligible for a retry on a build. A build retry does not count against the policy.
 --
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
 --   * It has no warnings, and each of its linked tasks has an automatic policy.
@@ -15,16 +15,17 @@
 --   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project
 --     and has had no build retry of its own on this build.
 --
--- "recovery_status + 0" stops the planner from scanning all open letters instead of the group's. Takes no locks.
-CREATE FUNCTION deadletters_build_retry_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
-RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
-    SELECT l.dead_letter_id
+-- "recovery_status + 0" stops the planner from scanning all open letters instead of a group's. PostgreSQL inlines this
+-- function, and the caller must select a group or a letter. Takes no locks.
+CREATE FUNCTION deadletters_build_retry_candidates(p_build text, p_source text, p_now timestamptz)
+RETURNS TABLE (dead_letter_id uuid, group_id uuid) LANGUAGE sql STABLE AS $$
+    SELECT l.dead_letter_id, g.group_id
       FROM deadletters_failure_groups g
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
      CROSS JOIN LATERAL (
            SELECT g.state = 'fixed' AND (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS applies) fix
-     WHERE g.group_id = p_group AND fix.applies = (g.state = 'fixed' AND g.fixed_in_generation = p_build)
+     WHERE fix.applies = (g.state = 'fixed' AND g.fixed_in_generation = p_build)
        AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND (SELECT nullif(r.restriction, 'exhausted') FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
        AND NOT l.retried_on_generations @> ARRAY[p_build]
@@ -38,7 +39,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                   WHEN l.origin IS NOT NULL THEN fix.applies AND l.destination IS NOT NULL
                       AND (p_source <> '' OR deadletters_follows_project(l.source_table) AND NOT EXISTS (
                            SELECT FROM deadletters_recovery_runs r
-                            WHERE (r.group_id = p_group OR r.run_id = ANY (g.inherited_runs))
+                            WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
                               AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN
@@ -48,16 +49,65 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                   ELSE b.types @> ARRAY[l.message_type] END)
 $$;
 
--- Returns true if a letter can expect a retry on p_build, the future build that fixes its group. Its workers must name
--- their builds. Once any source has that build, only a run shows that the fix applies to this letter.
--- The caller checks for mutes. Takes no locks.
+-- Returns the letters of a group that are eligible for a retry on a build. Takes no locks.
+CREATE FUNCTION deadletters_build_retry_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
+RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
+    SELECT c.dead_letter_id FROM deadletters_build_retry_candidates(p_build, p_source, p_now) c WHERE c.group_id = p_group
+$$;
+
+-- Returns true if a group has had its one retry on a build of p_source. A connector may have followed the project
+-- earlier, so the project's build retry counts if it can have included its letters. Takes no locks.
+CREATE FUNCTION deadletters_has_build_retry(p_group deadletters_failure_groups, p_build text, p_source text) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM deadletters_recovery_runs r
+                    WHERE (r.group_id = p_group.group_id OR r.run_id = ANY (p_group.inherited_runs))
+                      AND r.generation = p_build AND r.kind = 'build_retry'
+                      AND (r.generation_source = p_source
+                           OR r.generation_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
+                              AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))
+$$;
+
+-- Returns true if a letter can expect a retry on p_build, the build that fixes its group, and that run does not exist yet.
+--
+--   * Before the rollout, its workers must name their builds, and the name must not be that of another source's build.
+--   * During the rollout, it must not have failed on the build.
+--   * After the rollout, it must be eligible, and no other build must have replaced this one.
+--
+-- The caller checks for mutes, and that the schedule is enabled. Takes no locks.
 CREATE FUNCTION deadletters_awaits_fix(p_letter uuid, p_build text, p_now timestamptz) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_letter record;
+    v_source text;
 BEGIN
-    RETURN NOT EXISTS (SELECT FROM deadletters_generations WHERE build = p_build) AND EXISTS (
-        SELECT FROM wh_dead_letters l, deadletters_get_restriction(p_letter, p_now) r
-         WHERE l.dead_letter_id = p_letter AND r.restriction = 'awaits_build' AND l.generation NOT IN ('', 'unversioned')
-           AND (l.origin IS NULL OR deadletters_workers_since(l.source_table) IS NOT NULL));
+    SELECT l.source_table, l.generation, l.origin IS NULL AS is_native, l.destination INTO v_letter
+      FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter;
+    IF NOT FOUND OR p_build = 'unversioned' THEN
+        RETURN false;
+    END IF;
+    v_source := CASE WHEN deadletters_follows_project(v_letter.source_table) THEN '' ELSE v_letter.source_table END;
+
+    IF deadletters_has_deployed(v_letter.source_table, p_build) THEN
+        RETURN EXISTS (
+            SELECT FROM deadletters_generations b
+             WHERE b.build = p_build AND b.source = v_source
+               AND (b.deployed_at IS NULL OR NOT EXISTS (
+                    SELECT FROM deadletters_generations o
+                     WHERE o.source = b.source AND o.service = b.service AND o.last_seen_at > b.last_seen_at
+                       AND o.deployed_at IS NOT NULL))
+        ) AND EXISTS (
+            SELECT FROM deadletters_build_retry_candidates(p_build, v_source, p_now) c
+              JOIN deadletters_failure_groups g ON g.group_id = c.group_id
+             WHERE c.dead_letter_id = p_letter AND NOT deadletters_has_build_retry(g, p_build, v_source));
+    END IF;
+
+    RETURN (v_letter.is_native OR v_letter.destination IS NOT NULL)
+       AND EXISTS (SELECT FROM deadletters_get_restriction(p_letter, p_now) r WHERE r.restriction = 'awaits_build')
+       AND NOT EXISTS (SELECT FROM deadletters_occurrences o WHERE o.dead_letter_id = p_letter AND o.generation = p_build)
+       AND (EXISTS (SELECT FROM deadletters_generations b WHERE b.build = p_build AND b.source = v_source)
+            OR (v_letter.generation NOT IN ('', 'unversioned')) IS TRUE
+               AND (v_letter.is_native OR deadletters_workers_since(v_letter.source_table) IS NOT NULL)
+               AND NOT EXISTS (SELECT FROM deadletters_generations b WHERE b.build = p_build AND b.deployed_at IS NOT NULL));
 END $$;
 
 -- Returns the next p_limit groups after p_after in id order. is_due: the group has eligible letters and no build retry
@@ -73,19 +123,13 @@ RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off 
 $$;
 
 -- Returns up to p_limit groups that are marked as fixed in a build of p_source and still need a retry on it.
--- A connector may have followed the project earlier, so the project's build retry counts if it can have included its letters.
 CREATE FUNCTION deadletters_build_retry_fixed_groups(
     p_build text, p_source text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id
       FROM deadletters_failure_groups g
      WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
-       AND NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
-                          AND r.generation = p_build AND r.kind = 'build_retry'
-                          AND (r.generation_source = p_source
-                               OR r.generation_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
-                                  AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))
+       AND NOT deadletters_has_build_retry(g, p_build, p_source)
        AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, p_source, p_now))
      ORDER BY g.group_id
      LIMIT p_limit

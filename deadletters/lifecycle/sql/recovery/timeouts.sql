@@ -183,8 +183,8 @@ CREATE FUNCTION deadletters_hold_lost_letters(
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now)
 $$;
 
--- Times out up to p_limit redelivered letters whose receipt has not arrived within p_timeout or, in a run, before
--- the deadline of their item. A late receipt is still recorded.
+-- Times out up to p_limit redelivered letters whose receipt is overdue. See deadletters_get_receipt_deadline for
+-- p_timeout. A late receipt is still recorded.
 --
 -- Returns the number of letters. Locks: letters, streams, then occurrences and items.
 CREATE FUNCTION deadletters_time_out_receipts(
@@ -193,8 +193,6 @@ CREATE FUNCTION deadletters_time_out_receipts(
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NOT NULL
-           AND coalesce((SELECT i.deadline_at FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id),
-                        greatest(l.redelivered_at, (SELECT t.due_at FROM deadletters_get_latest_token(l.dead_letter_id) t))
-                        + p_timeout) <= p_now
+           AND deadletters_get_receipt_deadline(l, p_timeout) <= p_now
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'no_receipt')
 $$;

@@ -19,10 +19,10 @@ CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGU
 $$;
 
 -- Returns true if a build has been deployed where a source's letters are handled. A connector followed the project
--- before it had workers, so the project's builds of that time count too. Takes no locks.
+-- before it had workers, so the project's builds of that time count too. See Generation.deployed_at. Takes no locks.
 CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM deadletters_generations b
-                    WHERE b.build = p_build
+                    WHERE b.build = p_build AND b.deployed_at IS NOT NULL
                       AND (b.source = p_source OR b.source = '' AND (
                            deadletters_follows_project(p_source)
                            OR NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)

@@ -50,9 +50,38 @@ LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = p_letter ORDER BY t.id + 0 DESC LIMIT 1
 $$;
 
+-- Returns how long a source's broker may keep a message that a killed worker had taken, or NULL if it returns it at
+-- once. Workers that have gone count too, because one of them may be that worker. Reads one index entry.
+CREATE FUNCTION deadletters_get_visibility_timeout(p_source text) RETURNS interval
+LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
+BEGIN
+    RETURN (SELECT nullif(w.visibility_timeout, 0) * interval '1 second' FROM deadletters_source_workers w
+             WHERE w.source = p_source ORDER BY w.visibility_timeout DESC LIMIT 1);
+END $$;
+
+-- Returns when a published recovery stops waiting for its receipt, or NULL if it has not been published.
+--
+-- That is p_timeout after it was due or, in a run, the deadline of its item. A worker can take the message at any time
+-- within p_timeout and be killed, so a broker's visibility timeout is added to p_timeout, and no run shortens that sum.
+CREATE FUNCTION deadletters_get_receipt_deadline(p_letter wh_dead_letters, p_timeout interval) RETURNS timestamptz
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_deadline timestamptz;
+BEGIN
+    IF p_letter.redelivered_at IS NULL THEN
+        RETURN NULL;
+    END IF;
+    v_deadline := p_timeout + greatest(
+        p_letter.redelivered_at, (SELECT t.due_at FROM deadletters_get_latest_token(p_letter.dead_letter_id) t));
+    RETURN greatest(
+        coalesce((SELECT i.deadline_at FROM deadletters_recovery_items i WHERE i.item_id = p_letter.current_item_id), v_deadline),
+        v_deadline + deadletters_get_visibility_timeout(p_letter.source_table));
+END $$;
+
 -- Returns what the recovery of a recovering letter is doing. Takes no locks.
 --
--- decision: a Decision (lifecycle/rules.py). due_at: the time of the next attempt. error: that of the last one, not masked.
+-- decision: a Decision (lifecycle/rules.py). error: that of the last attempt, not masked.
+-- due_at: the time of the next attempt. For 'sent', when the wait for a receipt ends, if there is one.
 CREATE FUNCTION deadletters_get_progress(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (decision text, due_at timestamptz, error text) LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -68,7 +97,8 @@ BEGIN
     ELSIF v_message.error IS NOT NULL AND v_token.sent_at IS NULL THEN
         RETURN QUERY SELECT 'retrying', v_message.scheduled_for, v_message.error;
     ELSIF v_message.is_idle IS NOT TRUE OR v_token.sent_at IS NOT NULL THEN
-        RETURN QUERY SELECT 'sent', NULL::timestamptz, NULL;
+        RETURN QUERY SELECT 'sent', deadletters_get_receipt_deadline(l, {{outcome_timeout}}), NULL
+                       FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter;
     ELSIF v_message.attempts > 0 AND v_message.scheduled_for > p_now THEN
         RETURN QUERY SELECT 'delayed', v_message.scheduled_for, NULL;
     ELSE

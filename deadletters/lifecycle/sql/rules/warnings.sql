@@ -26,11 +26,10 @@ LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN QUERY
     SELECT coalesce(rule.code, 'other'),
-           coalesce(CASE WHEN (w.since + {{outcome_timeout}} > p_now) IS NOT TRUE THEN rule.after_timeout END,
+           coalesce(CASE WHEN (wait.ends_at > p_now) IS NOT TRUE THEN rule.after_timeout END,
                     CASE WHEN w.has_receipts THEN rule.with_receipts END, rule.warning_class, 'person'),
            w.text,
-           CASE WHEN rule.warning_class = 'wait' AND w.since + {{outcome_timeout}} > p_now
-                THEN w.since + {{outcome_timeout}} END,
+           CASE WHEN rule.warning_class = 'wait' AND wait.ends_at > p_now THEN wait.ends_at END,
            w.since
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
@@ -79,6 +78,11 @@ BEGIN
             WHERE l.origin IS NOT NULL AND l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
               AND num_nonnulls(latest.sent_at, latest.failed_at, latest.confirmed_at, latest.refusal_code) = 0
               AND EXISTS (SELECT FROM deadletters_queued_message_wh_outbox(l.dead_letter_id))) w
+     CROSS JOIN LATERAL (
+           -- As in deadletters_get_receipt_deadline.
+           SELECT w.since + {{outcome_timeout}} + coalesce(
+                  CASE w.code WHEN 'in_flight' THEN deadletters_get_visibility_timeout(l.source_table) END, '0') AS ends_at
+           OFFSET 0) wait
       LEFT JOIN LATERAL (
            SELECT * FROM (VALUES {{warning_rules}}) AS rule(code, warning_class, after_timeout, with_receipts)
             WHERE rule.code = w.code LIMIT 1) rule ON true

@@ -177,16 +177,18 @@ BEGIN
         ON CONFLICT (fingerprint, version, source_table, recovery_status, operator_disposition)
         DO UPDATE SET n = c.n + excluded.n
     ), register_builds AS (
-        -- A connector's failure is evidence that its build has been deployed. For most connectors there is no other.
-        INSERT INTO deadletters_generations AS b (source, service, build, first_seen_at, last_seen_at)
-        SELECT source_table, source_table, generation, min(seen_at), max(seen_at)
+        -- For a source without workers, a failure is the only evidence that its build has been deployed.
+        INSERT INTO deadletters_generations AS b (source, service, build, first_seen_at, last_seen_at, deployed_at)
+        SELECT source_table, source_table, generation, min(seen_at), max(seen_at),
+               CASE WHEN deadletters_workers_since(source_table) IS NULL THEN min(seen_at) END
           FROM deltas
          WHERE occurrence_count > 0 AND generation <> ''
            AND source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
          GROUP BY 1, 3 ORDER BY 1, 3
         ON CONFLICT (service, build, source) DO UPDATE
            SET first_seen_at = least(b.first_seen_at, excluded.first_seen_at),
-               last_seen_at = greatest(b.last_seen_at, excluded.last_seen_at)
+               last_seen_at = greatest(b.last_seen_at, excluded.last_seen_at),
+               deployed_at = least(b.deployed_at, excluded.deployed_at)
     ), update_source_counts AS (
         INSERT INTO deadletters_source_counts AS c (source_table, recovery_status, operator_disposition, n)
         SELECT source_table, recovery_status, operator_disposition, sum(n)

@@ -78,9 +78,10 @@ def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, buil
     # A connector, such as the one for Celery, may run this project's builds. One deploy gets one marker.
     in_project = Exists(builds.filter(source="", build=OuterRef("build")))
     named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))
-    deploys = named_builds.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
+    deploys = named_builds.filter(deployed_at__gte=axis.start).order_by("-deployed_at", "-first_seen_at")[:MAX_MARKS]
     marks = [
-        Mark(at=deploy.first_seen_at, label=f"{deploy.build} ({deploy.source})" if deploy.source else deploy.build)
+        Mark(at=deploy.deployed_at, label=f"{deploy.build} ({deploy.source})" if deploy.source else deploy.build)
         for deploy in deploys
+        if deploy.deployed_at
     ]
     return build_bar_chart(buckets, axis, height=HEIGHT, marks=marks)

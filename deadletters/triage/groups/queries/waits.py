@@ -13,7 +13,7 @@ from uuid import UUID
 
 from django.utils import timezone
 
-from deadletters.lifecycle.policies.waits import list_waits
+from deadletters.lifecycle.policies.waits import Wait, list_waits
 from deadletters.lifecycle.rules import Decision
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
 from queues.db import fetch_all, uuid_array
@@ -108,7 +108,7 @@ def count_waits(
                 is_lower_bound=any(letters[wait.letter_id].is_partial for wait in waits),
                 needs_person=newest.needs_person,
                 is_automatic=newest.is_automatic,
-                until=min((wait.until for wait in waits if wait.until), default=None),
+                until=_get_earliest_end(waits),
                 letter_id=newest.letter_id,
                 last_failed_at=letter.dead_lettered_at,
                 run_id=newest.run_id,
@@ -117,3 +117,8 @@ def count_waits(
             )
         )
     return by_group
+
+
+def _get_earliest_end(waits: Iterable[Wait]) -> datetime | None:
+    # Pages show this time as the next attempt, which the deadline of a recovery that has been sent is not.
+    return min((wait.until for wait in waits if wait.until and wait.decision is not Decision.SENT), default=None)

@@ -14,7 +14,6 @@ from deadletters.lifecycle.transitions import recover
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
-    Generation,
     GroupDelta,
     GroupFingerprint,
     GroupHour,
@@ -25,7 +24,7 @@ from deadletters.triage.groups import rollup
 from queues import NewMessage, Subject, Terminal, attributed, handles, send, send_many
 from queues.conf import UNVERSIONED
 from tests.support.draining import drain
-from tests.support.factories import create_letter
+from tests.support.factories import create_build, create_letter
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.rows import move_with_sql
 from tests.support.triage import set_disposition
@@ -241,8 +240,8 @@ def test_failure_on_a_later_build_of_the_service_regresses_group(build, state):
     rollup.roll_up()
     FailureGroup.objects.update(state="fixed", fixed_in_generation="fix", state_at=datetime(2020, 1, 1, tzinfo=UTC))
     for day, name in enumerate(["earlier", "fix", "later", UNVERSIONED], 1):
-        Generation.objects.create(service="shop", build=name, first_seen_at=datetime(2020, 1, day, tzinfo=UTC))
-    Generation.objects.create(service="mail", build="of-another-service")
+        create_build(service="shop", build=name, first_seen_at=datetime(2020, 1, day, tzinfo=UTC))
+    create_build(service="mail", build="of-another-service")
 
     create_letter(generation=build)
     rollup.roll_up()

@@ -13,7 +13,6 @@ from deadletters.models import (
     DeadLetter,
     Disposition,
     FailureGroup,
-    Generation,
     GroupState,
     ItemState,
     RunKind,
@@ -25,7 +24,7 @@ from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.queries.waits import count_waits
 from queues.db import execute, fetch_value
 from tests.db.recovery.test_scheduler_suspension import create_past_scan
-from tests.support.factories import NOON, create_letter, create_run
+from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
@@ -164,7 +163,7 @@ def test_letter_needs_a_person_again_if_the_fix_is_a_build_of_another_source():
     mark_fixed()
     assert classify() == {"awaits_build": AUTOMATIC}
 
-    Generation.objects.create(source="shipping", service="shipping", build="next")
+    create_build(source="shipping", service="shipping", build="next")
     assert classify() == {"manual": PERSON}
 
 
