@@ -232,3 +232,4 @@ class Report(serializers.Serializer):
     attempts = serializers.IntegerField(required=False)
     build = serializers.CharField(required=False)
     stream = serializers.CharField(required=False)
+    source_reason = serializers.CharField(required=False, help_text="`terminal` if further attempts cannot succeed.")

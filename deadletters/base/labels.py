@@ -18,6 +18,7 @@ _CHOICE_LABELS = {
 }
 
 _SOURCE_REASON_LABELS = {
+    "terminal": gettext_lazy("Permanent failure"),
     "task_rejected": gettext_lazy("Task rejected"),
     "retry_expired": gettext_lazy("Retry expired"),
     "max_retries_exceeded": gettext_lazy("Max retries exceeded"),

@@ -6,6 +6,7 @@ dashboard: over HTTP, or through the Celery connector if the worker has the dash
 
 from deadletters.client.connecting import connect
 from deadletters.client.hooks.caught import report_failure
+from deadletters.common.exceptions import Terminal
 from deadletters.common.failures.failure import Subject, attribute, attributed, detail
 
-__all__ = ["Subject", "attribute", "attributed", "connect", "detail", "report_failure"]
+__all__ = ["Subject", "Terminal", "attribute", "attributed", "connect", "detail", "report_failure"]

@@ -33,7 +33,7 @@ def connect(
 ) -> None:
     """Make the app's workers report their failed tasks to a dashboard, and publish the tasks that are recovered there.
 
-    It does nothing until a worker starts, so a web process can call it too. The worker then reads each argument that
+    It does nothing until a worker or beat starts, so a web process can call it too. A worker reads each argument that
     is None from the environment. If it finds neither a URL nor a token, it logs a warning and captures nothing.
 
     Args:
@@ -66,6 +66,7 @@ def connect(
         return capture, remote.RemoteDashboard(client, capture, app)
 
     setattr(app, _OPENER, open_remote)
+    signals.beat_init.connect(_on_beat_init)
     signals.worker_init.connect(_on_worker_init)
     signals.worker_ready.connect(_warn_unless_capturing)
 
@@ -73,6 +74,7 @@ def connect(
 def connect_by_default(opener: Callable[[Celery], Connection | None]) -> None:
     """Set the function that connects the apps for which `connect()` has not been called."""
     _default_openers[:] = [opener]
+    signals.beat_init.connect(_on_beat_init)
     signals.worker_init.connect(_on_worker_init)
 
 
@@ -80,6 +82,12 @@ def open_connection(app: Celery) -> Connection | None:
     """Return what the app's workers use to capture and report failures, or None if they capture nothing."""
     opener = getattr(app, _OPENER, None) or next(iter(_default_openers), None)
     return opener(app) if opener else None
+
+
+def _on_beat_init(sender: Any, **_: Any) -> None:
+    from deadletters.client.hooks import beat
+
+    beat.install(sender)
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:

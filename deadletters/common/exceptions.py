@@ -2,6 +2,33 @@
 
 from datetime import timedelta
 
+from deadletters.common.failures.chain import WrapperError, walk
+from deadletters.common.introspect import safe_isinstance
+from deadletters.common.text import safe_str
+
+
+class Terminal(WrapperError):
+    """Raise this from a handler, a Celery task or a connector's `redeliver` if further attempts cannot succeed.
+
+    The message of a handler or a task is dead-lettered at once.
+
+    Args:
+        cause: An error message, or an exception whose class, subjects and details are stored with the dead letter.
+    """
+
+    def __init__(self, cause: BaseException | str = "") -> None:
+        super().__init__(cause)
+        if safe_isinstance(cause, BaseException):
+            self.__cause__ = self.wrapped = cause
+
+    def __str__(self) -> str:
+        return safe_str(self.args[0]) if self.args else ""
+
+
+def is_terminal(error: object) -> bool:
+    """Return True for a `Terminal`, and for an exception that has one in its chain."""
+    return safe_isinstance(error, BaseException) and any(safe_isinstance(each, Terminal) for each in walk(error))
+
 
 class QueuesError(Exception):
     """Base class of the queues' exceptions. A subclass's docstring is its default message."""

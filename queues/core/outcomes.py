@@ -7,10 +7,10 @@ from datetime import timedelta
 from enum import StrEnum
 from itertools import product
 
-from deadletters.common.failures.chain import WrapperError, walk
+from deadletters.common.exceptions import Terminal as Terminal
+from deadletters.common.failures.chain import walk
 from deadletters.common.failures.reasons import FailureReason as FailureReason
 from deadletters.common.introspect import safe_isinstance
-from deadletters.common.text import safe_str
 from queues.core.exceptions import InvalidSetting
 
 MAX_WAIT = timedelta(days=36_525)
@@ -54,24 +54,6 @@ class Skipped:
     """The message was removed from its queue without calling its handler. Operators see the `reason`."""
 
     reason: str
-
-
-class Terminal(WrapperError):
-    """Raise this from a handler or a connector's `redeliver` if further attempts cannot succeed.
-
-    A handler's message is dead-lettered at once.
-
-    Args:
-        cause: An error message, or an exception whose class, subjects and details are stored with the dead letter.
-    """
-
-    def __init__(self, cause: BaseException | str) -> None:
-        super().__init__(cause)
-        if safe_isinstance(cause, BaseException):
-            self.__cause__ = self.wrapped = cause
-
-    def __str__(self) -> str:
-        return safe_str(self.args[0])
 
 
 class Delay(Exception):

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from traceback import walk_tb
 from typing import Any, NamedTuple
@@ -37,6 +38,7 @@ from deadletters.client.logs import log_hook_errors
 from deadletters.client.messaging.messages import (
     BY_NAME_HEADER,
     PARAMETERS_HEADER,
+    PERIODIC_HEADER,
     RECOVERED_TASK_HEADER,
     REDELIVERED_HEADER,
     REPLACEMENT_HEADER,
@@ -44,6 +46,7 @@ from deadletters.client.messaging.messages import (
     parse_eta,
 )
 from deadletters.client.storage import journal
+from deadletters.common.exceptions import is_terminal
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
@@ -115,6 +118,8 @@ class Outcome:
     @classmethod
     def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
         reason = next((_REASONS[base] for base in type(error).__mro__ if base in _REASONS), SourceReason.TASK_RAISED)
+        if is_terminal(error):
+            reason = SourceReason.TERMINAL
         return cls(states.FAILURE, attribution(error), reason, warnings, error_classes=list_error_classes(error))
 
     def has_logged_problem(self, recovery: Recovery | None) -> bool:
@@ -146,6 +151,7 @@ class Attempt:
         excluded_errors: The names of the exception classes that make no letter.
         slot: The task's entry in the journal.
         follows_delivery: An earlier delivery of the task may have died.
+        is_periodic: Beat has sent the task.
         published: The `retries` header of each message that was published with the task's name, by its ID.
         retry_at: When the retry that a recovered task has published is due.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
@@ -160,6 +166,7 @@ class Attempt:
     excluded_errors: frozenset[str] = frozenset()
     slot: journal.Slot | None = None
     follows_delivery: bool = False
+    is_periodic: bool = False
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
@@ -275,8 +282,17 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
     if attempt and (errors := current_errors.get()):
         RecordFactory.install()
         errors.task = task
+    if attempt and getattr(task.retry, "func", None) is not _retry_unless_terminal:
+        task.retry = partial(_retry_unless_terminal, task.retry)
     if attempt and attempt.recovery and not attempt.recovery.is_replacement and not task.request.retries:
         avoid_second_count(task)
+
+
+def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Raise a `Terminal` as Celery does after the last retry. `autoretry_for=[Exception]` would otherwise retry it."""
+    if is_terminal(kwargs.get("exc")):
+        raise kwargs["exc"]
+    return retry(*args, **kwargs)
 
 
 @log_hook_errors
@@ -322,6 +338,16 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
             headers[PARAMETERS_HEADER] = recovery.parameters
             if recovery.by_name:
                 headers[BY_NAME_HEADER] = "1"
+
+
+@log_hook_errors
+def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+    """Mark the retry of a periodic task, which may have other headers and has none of its properties."""
+    attempt = _current.get()
+    if not attempt or not attempt.is_periodic:
+        return
+    if (sender, _get_fields(headers, body).get("id")) == (attempt.task_name, attempt.task_id):
+        headers[PERIODIC_HEADER] = attempt.task_id
 
 
 @log_hook_errors
@@ -421,6 +447,8 @@ def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> 
         reason, warning = SourceReason.RECOVERY_LOGGED_ERROR, RECOVERY_LOGGED_WARNING
     else:  # A recovery that raises Ignore reopens its letter anyway.
         return Outcome(state)
+    if is_terminal(errors.chosen.error) and reason is not SourceReason.RECOVERY_LOGGED_ERROR:  # That holds the letter.
+        reason = SourceReason.TERMINAL
     warnings = (warning, RESENT_WARNING) if attempt.published else (warning,)
     return Outcome(
         states.FAILURE,
@@ -456,4 +484,5 @@ signals.task_prerun.connect(_prepare_task)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)
+signals.before_task_publish.connect(_pass_on_periodic_mark)
 signals.after_task_publish.connect(_record_publish)

@@ -52,6 +52,7 @@ from deadletters.client.messaging.messages import (
     find_queues,
     get_sent_parameters,
     is_redelivered,
+    is_sent_by_beat,
     may_be_redelivered,
 )
 from deadletters.client.messaging.workflows import decode_call, get_workflow, has_later_steps, skips_workflow
@@ -64,7 +65,13 @@ from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
-from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.common.failures.warnings import (
+    CAUGHT_WARNING,
+    REDELIVERED_WARNING,
+    TIME_LIMIT_WARNING,
+    LetterWarning,
+    WarningCode,
+)
 from deadletters.common.introspect import qualified_name
 
 CHORD_WARNING = LetterWarning(
@@ -73,9 +80,6 @@ CHORD_WARNING = LetterWarning(
 )
 ERRBACK_WARNING = LetterWarning(
     WarningCode.WORKFLOW, "This task has error callbacks, which may have run. Recovery does not undo their effects."
-)
-REDELIVERED_WARNING = LetterWarning(
-    WarningCode.MAY_HAVE_RUN, "The broker delivered this task more than once. Another delivery may have done the work."
 )
 STILL_QUEUED_WARNING = LetterWarning(
     WarningCode.IN_FLIGHT,
@@ -105,7 +109,6 @@ UNREADABLE_REFUSAL = (
     "The worker can no longer read the message. Restore its serializer in accept_content, or the library or class "
     "that it needs, until the letter is recovered. {}"
 )
-_CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.EXCEPTION_LOGGED, SourceReason.FAILURE_REPORTED)
 _MAX_CACHED_ROUTES = 1_000
 _TIME_LIMITS = {
     "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
@@ -182,6 +185,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     delivery: Delivery | None = None
     follows_delivery: bool
     """Whether the broker has delivered this task before, so that it may have a letter."""
+    has_reached_soft_limit = False
     has_lost_process = False
     has_lost_connection = False
     """Whether the connection that delivered the message was lost before the message was acknowledged."""
@@ -265,6 +269,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             excluded_errors,
             slot=slot,
             follows_delivery=self.follows_delivery,
+            is_periodic=is_sent_by_beat(self.message.headers, self.message.properties, self.id),
         )
 
     def describe(self) -> dict[str, Any]:
@@ -374,6 +379,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def on_timeout(self, soft: bool, timeout: float) -> Any:
         if soft:
+            self.has_reached_soft_limit = True  # The task may catch the exception, and fail with any other.
             return super().on_timeout(soft, timeout)
         with self.handling_failure(_describe_error(TimeLimitExceeded(timeout))):
             return super().on_timeout(soft, timeout)
@@ -513,7 +519,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def count(self, outcome: Outcome) -> None:
         counter = self.consumer.capture.counter
-        if outcome.has_logged_error and outcome.reason not in _CAUGHT_FAILURES:
+        if outcome.has_logged_error and CAUGHT_WARNING not in outcome.warnings:
             counter.add(self.type, "logged_error")
             if outcome.lacks_exception:
                 counter.add(self.type, "without_exception")
@@ -525,7 +531,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def mark_if_expected(self, failure: Failure, outcome: Outcome) -> Failure:
         """Note that the task lists its error in `throws`. A warning would stop policies from recovering outages."""
         codes = {warning.code for warning in outcome.warnings}
-        is_caught = outcome.has_returned or outcome.reason in _CAUGHT_FAILURES
+        is_caught = outcome.has_returned or CAUGHT_WARNING in outcome.warnings
         is_own_error = is_caught or codes.isdisjoint([WarningCode.DONE_BEFORE, WarningCode.MAY_HAVE_RUN])
         if is_own_error and name_classes(self.task.throws).intersection(outcome.error_classes):
             return replace(failure, detail={EXPECTED_KEY: True, **failure.detail})  # First, in case it is truncated.
@@ -552,6 +558,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 yield ERRBACK_WARNING
 
     def find_warnings(self, *, is_queued: bool) -> Iterator[LetterWarning]:
+        if self.has_reached_soft_limit and not (self.outcome and UNKNOWN_OUTCOME_WARNING in self.outcome.warnings):
+            yield TIME_LIMIT_WARNING
         yield from self.find_workflow_warnings()
         # Other tasks are acknowledged before they start, and do not wait in the worker for long.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):

@@ -31,6 +31,8 @@ REPLACEMENT_HEADER = "deadletters-replacement-id"
 """The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
 REDELIVERED_HEADER = "deadletters-redelivered-id"
 """The ID of a task that was redelivered before this retry. Its success may have a letter to close."""
+PERIODIC_HEADER = "deadletters-periodic-id"
+"""The ID of a task that beat has sent."""
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
 WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
@@ -124,6 +126,19 @@ def get_sent_parameters(headers: Mapping[str, Any], task_id: str | None) -> str:
     parameters = headers.get(PARAMETERS_HEADER)
     recovery = Recovery.from_headers(headers, task_id) if isinstance(parameters, str) else None
     return str(parameters) if recovery and not recovery.is_replacement else ""
+
+
+def is_sent_by_beat(headers: Mapping[str, Any], properties: Mapping[str, Any], task_id: str | None) -> bool:
+    """Return True for a task that beat has sent, or its retry, but not for a task that has a copy of its headers."""
+    if not task_id or headers.get("replaced_task_nesting"):
+        return False
+    if PERIODIC_HEADER in headers:
+        return bool(headers[PERIODIC_HEADER] == task_id)
+    # Recent versions of Celery write the first. django-celery-beat writes the second, formerly as a property.
+    if not (headers.get("celery_beat_task") or headers.get("periodic_task_name") or "periodic_task_name" in properties):
+        return False
+    # These marks name no task. A retry is its own parent, and protocol 1 does not say who has sent a task.
+    return is_task(headers) and all(headers.get(name) in (None, task_id) for name in ("root_id", "parent_id"))
 
 
 def is_redelivered(message: Message) -> bool:

@@ -30,6 +30,8 @@ class FailureReason(IntEnum):
 class SourceReason(StrEnum):
     """Why a message failed, in the terms of its source. Each narrows a `FailureReason`, which policies match."""
 
+    # Any source. Further attempts cannot succeed, so policies treat it as the cause `terminal`.
+    TERMINAL = "terminal", FailureReason.UNKNOWN
     # Celery
     TASK_REJECTED = "task_rejected", FailureReason.MAX_ATTEMPTS_EXCEEDED
     RETRY_EXPIRED = "retry_expired", FailureReason.MAX_ATTEMPTS_EXCEEDED
@@ -71,5 +73,6 @@ class SourceReason(StrEnum):
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
 DEATH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
+TIME_LIMIT_REASONS = (SourceReason.SOFT_TIME_LIMIT_EXCEEDED, SourceReason.TIME_LIMIT_EXCEEDED)
 LOST_WORKER_REASONS = (SourceReason.WORKER_LOST, SourceReason.TASK_INTERRUPTED, SourceReason.WORKER_DIED)
 """The task's process or worker was killed or shut down. A time limit or a crash loop is the task's own failure."""

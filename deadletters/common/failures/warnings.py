@@ -44,6 +44,13 @@ WORKER_DIED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN,
     "The task's outcome is unknown. It may have done some or all of its work before its worker died.",
 )
+TIME_LIMIT_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN, "The task reached its time limit. It may have done some or all of its work by then."
+)
+REDELIVERED_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN, "The broker delivered this task more than once. Another delivery may have done the work."
+)
+"""Its text is part of the protocol: the dashboard clears only this warning when all deliveries have failed."""
 BROKER_HAS_TASK_WARNING = LetterWarning(
     WarningCode.IN_FLIGHT,
     "The broker may still have this task and deliver it again. Recovery could then run it twice. If that delivery "

@@ -20,13 +20,14 @@ from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import (
     LOST_DELIVERIES,
     ORIGINAL_MESSAGE,
+    REDELIVERED_WARNING,
     WORKER_DIED_WARNING,
     LetterWarning,
     WarningCode,
 )
 from deadletters.connectors.importing.deaths import LOGGED_PROBLEM
 from deadletters.connectors.importing.matching import get_fallback_id
-from deadletters.connectors.importing.sightings import Side
+from deadletters.connectors.importing.sightings import Side, read_tallies
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.rules import RECOVERING, Event
@@ -124,9 +125,20 @@ class _Evidence:
             times = [self.letter.dequeued_at, self.successes.same_call, self.successes.logged_problem]
         return any(time and time >= failed_at for time in times)
 
+    def compare_deliveries(self, warnings: list[dict[str, Any]], now: datetime) -> list[dict[str, Any]]:
+        """Return the warnings, with one for a redriven message only if a delivery is not known to have failed."""
+        for tally in read_tallies((self.letter.origin or {}).get("sightings", {})):
+            others = [each for each in warnings if each.get("delivery") != tally.key]
+            if tally.failures == tally.deliveries:
+                warnings = others
+            elif 0 < tally.failures < tally.deliveries and others == warnings:
+                warnings = [*others, REDELIVERED_WARNING._asdict() | {"delivery": tally.key, "since": now.isoformat()}]
+        return warnings
+
     def list_warnings(self, now: datetime) -> list[dict[str, Any]]:
         """Return the warnings that the letter should store."""
         warnings = [each for each in self.letter.warnings or () if not self.has_left_queue(each)]
+        warnings = self.compare_deliveries(warnings, now)
         if self.deaths:
             code = self.find_death_code()
             warnings = [each for each in warnings if each.get("delivery") != LOST_DELIVERIES or each["code"] == code]

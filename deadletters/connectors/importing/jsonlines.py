@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import IO
 
 from deadletters.base.lines import UnreadableFile, read_lines
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, SourceKind
 from deadletters.connectors.importing.records import MESSAGE_FIELDS, read_fields, read_message
@@ -18,7 +19,7 @@ BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
 MAX_REPORTED_ERRORS = 20
 
-_FIELDS = {**MESSAGE_FIELDS, "stream": str}
+_FIELDS = {**MESSAGE_FIELDS, "stream": str, "source_reason": str}
 
 
 class FileSource(Connector):
@@ -87,6 +88,8 @@ def parse_line(line: bytes) -> ImportedMessage:
         raise ValueError('a subject can have only "type" and "id"')
     if values.get("type") == "":
         raise ValueError('"type" is required')
+    if values.get("source_reason") not in (None, SourceReason.TERMINAL):
+        raise ValueError('"source_reason" can only be "terminal"')
 
     for key in values.keys() & {"headers", "properties"}:  # They are redelivered, so their numbers must not be rounded.
         values[key] = read_metadata(members[key][1].decode(), limits.max_depth)
@@ -96,6 +99,6 @@ def parse_line(line: bytes) -> ImportedMessage:
         failure_id=values.get("failed_at", ""),
         headers=values.get("headers", {}),
         properties=values.get("properties", {}),
-        reason=FailureReason.UNKNOWN,
+        reason=SourceReason.TERMINAL if "source_reason" in values else FailureReason.UNKNOWN,
         stream=values.get("stream"),
     )

@@ -18,8 +18,14 @@ from deadletters.client.messaging.messages import CELERY_FORMAT, ORIGINAL_PROPER
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
-from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, SourceReason
-from deadletters.common.failures.warnings import WORKER_DIED_WARNING, LetterWarning, WarningCode
+from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, TIME_LIMIT_REASONS, SourceReason
+from deadletters.common.failures.warnings import (
+    REDELIVERED_WARNING,
+    TIME_LIMIT_WARNING,
+    WORKER_DIED_WARNING,
+    LetterWarning,
+    WarningCode,
+)
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Refusal, Retry, Success
@@ -52,6 +58,7 @@ _FAILURE_FIELDS = {
     "worker": str,
     "is_rejected": bool,
 }
+_SOFT_LIMIT_ERROR = "billiard.exceptions.SoftTimeLimitExceeded"
 _TYPE_NAMES = {str: "a string", dict: "an object", list: "an array", int: "an integer", bool: "true or false"}
 _REASONS = frozenset(FailureReason)
 
@@ -186,9 +193,10 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
     if values.get("source_reason") in DEATH_REASONS:
         message["failed_at"] = _read_utc_time(values, "failed_at")
-        # A warning stops automatic recovery, which must not depend on the worker.
-        if not any(warning.code == WarningCode.MAY_HAVE_RUN for warning in warnings):
-            warnings.insert(0, WORKER_DIED_WARNING)
+    # A warning stops automatic recovery, which must not depend on the worker. That of a redelivery may be cleared.
+    is_warned = any(each.code == WarningCode.MAY_HAVE_RUN and each != REDELIVERED_WARNING for each in warnings)
+    if not is_warned and (warning := _find_interruption(values)):
+        warnings.insert(0, warning)
     is_task = values.get("message_format") == CELERY_FORMAT
     reason = values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN
     return ImportedMessage(
@@ -205,6 +213,16 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         imported_from=values.get("worker", ""),
         warnings=warnings,
     )
+
+
+def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
+    """Return the warning for a task that was stopped at an unknown point of its work."""
+    if values.get("source_reason") in DEATH_REASONS:
+        return WORKER_DIED_WARNING
+    # If the limit has caused another error, clients of version 0.3.0 report it only in the traceback.
+    if values.get("source_reason") in TIME_LIMIT_REASONS or _SOFT_LIMIT_ERROR in values.get("error", ""):
+        return TIME_LIMIT_WARNING
+    return None
 
 
 def _is_undeclared_task(values: Mapping[str, Any]) -> bool:

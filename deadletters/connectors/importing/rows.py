@@ -10,17 +10,30 @@ from uuid import uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messaging.messages import BY_NAME_HEADER, CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
+from deadletters.client.messaging.messages import (
+    BY_NAME_HEADER,
+    CELERY_FORMAT,
+    PARAMETERS_HEADER,
+    REASON_HEADER,
+    is_sent_by_beat,
+)
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.common.failures.warnings import LOST_DELIVERIES, ORIGINAL_MESSAGE, LetterWarning, WarningCode
+from deadletters.common.failures.warnings import (
+    LOST_DELIVERIES,
+    ORIGINAL_MESSAGE,
+    REDELIVERED_WARNING,
+    LetterWarning,
+    WarningCode,
+)
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
+from deadletters.connectors.celery.broker_tasks import get_task_id
 from deadletters.connectors.celery.calls import compute_digest, compute_generic_digest
 from deadletters.connectors.importing.matching import (
     MAX_TYPE_LENGTH,
@@ -30,7 +43,7 @@ from deadletters.connectors.importing.matching import (
     Match,
 )
 from deadletters.connectors.importing.records import MAX_WARNINGS
-from deadletters.connectors.importing.sightings import Side, Sightings
+from deadletters.connectors.importing.sightings import Side, Sightings, Tally, get_message_key
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.contents.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
@@ -99,6 +112,8 @@ class RowBuilder:
             if code == WarningCode.IN_FLIGHT:
                 delivery = str(match.token.cycle) if match.token else ORIGINAL_MESSAGE
                 warning |= {"delivery": delivery, "failed_at": failed_at}
+            elif (code, text) == REDELIVERED_WARNING:
+                warning["delivery"] = get_message_key(message.token, message.headers)
             elif code == WarningCode.MAY_HAVE_RUN and message.is_death and code not in codes:
                 warning["delivery"] = LOST_DELIVERIES
             elif code == WarningCode.MAY_NOT_RETURN:
@@ -226,6 +241,7 @@ class RowBuilder:
             "route": message.route and message.route._replace(imported=destination or "").as_json(),
             "side": arrival.side,
             "is_rejected": message.is_rejected,
+            "is_periodic": _is_periodic(arrival),
             **(arrival.task.get_facts() if arrival.task else {}),
         }
         return {key: value for key, value in origin.items() if value}
@@ -296,6 +312,15 @@ class RowBuilder:
         return replace(failure, subjects=subjects) if subjects else failure, fingerprint, hashed_texts
 
 
+def _is_periodic(arrival: Arrival) -> bool:
+    message = arrival.message
+    if arrival.side is Side.WORKER:
+        task_id = message.identity
+    else:  # The identity may be the broker's own.
+        task_id = get_task_id(message.headers, message.body, message.properties) if arrival.task else None
+    return bool(arrival.task) and is_sent_by_beat(message.headers, message.properties, task_id)
+
+
 def _select_warnings(reported: list[LetterWarning | str]) -> Iterator[tuple[str, str]]:
     """Yield the code and the text of the first `MAX_WARNINGS` warnings, and then of those that have a new code."""
     codes: set[str] = set()
@@ -332,8 +357,23 @@ def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
     letter, token = match.letter, arrival.message.token
     if arrival.side is None:
         return None
-    if letter is None:  # With a token, the token's own letter has been purged.
-        return Sightings().add(arrival.side, token, 1) if token else None
-    if match.counterpart:
-        return letter.sightings.pair(match.counterpart, arrival.import_key)
-    return letter.sightings.add(arrival.side, token, letter.occurrence_count + 1)
+    tally = _count_deliveries(arrival.message, arrival.side)
+    if letter is None:
+        if not token and not tally:  # With a token, the token's own letter has been purged.
+            return None
+        sightings = Sightings().add(arrival.side, token, 1)
+    elif match.counterpart:
+        sightings = letter.sightings.pair(match.counterpart, arrival.import_key)
+    else:
+        sightings = letter.sightings.add(arrival.side, token, letter.occurrence_count + 1)
+    return sightings.add_tally(tally) if tally else sightings
+
+
+def _count_deliveries(message: ImportedMessage, side: Side) -> Tally | None:
+    """Return what a report adds to the tally of its message. A death is not known to be a failure."""
+    if side is Side.BROKER and message.reason is SourceReason.MAX_RECEIVES_EXCEEDED:
+        return Tally(get_message_key(message.token, message.headers), deliveries=message.attempts)
+    is_queued = any(code == WarningCode.IN_FLIGHT for code, _ in _select_warnings(list(message.warnings)))
+    if side is Side.WORKER and is_queued and not message.is_death:
+        return Tally(get_message_key(message.token, message.headers), failures=1)
+    return None

@@ -163,7 +163,9 @@ case("requeue_after_ack", fails("Not for us", reason="task_rejected"), lambda s:
 case("fail_then_ignore", FAILS)
 
 # Time limits and lost processes
-case("soft_limit", fails(reason="soft_time_limit_exceeded", has_own_limits=True), needs=(SOFT_LIMITS,))
+case(
+    "soft_limit", fails(reason="soft_time_limit_exceeded", has_warning=True, has_own_limits=True), needs=(SOFT_LIMITS,)
+)
 case("hard_limit", fails("TimeLimitExceeded", reason="time_limit_exceeded", has_own_limits=True), needs=(HARD_LIMITS,))
 case("hard_limit_late", fails("TimeLimitExceeded", has_own_limits=True), needs=(HARD_LIMITS,))
 case("fail_with_limits", fails(has_own_limits=True))

@@ -49,7 +49,7 @@ def test_task_that_sqs_delivers_again_is_closed_or_stops_waiting(deploy, reporti
     project.wait_for_letter(always, occurrence_count=3)
     assert "in_flight" in get_state(always)[1]
     eventually(lambda: import_from_source() and "in_flight" not in get_state(always)[1], "the copy ends the wait")
-    assert (get_state(always), DeadLetter.objects.count()) == ((RecoveryStatus.PENDING, {"may_have_run"}), 2)
+    assert (get_state(always), DeadLetter.objects.count()) == ((RecoveryStatus.PENDING, set()), 2)
 
 
 @pytest.mark.parametrize("task", ["log_after_release", "warn_after_release"])

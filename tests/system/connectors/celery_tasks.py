@@ -2,12 +2,13 @@
 
 import os
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 from celery import shared_task
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, SoftTimeLimitExceeded
 
-from queues import Subject, attributed
+from queues import Subject, Terminal, attributed
 
 DIRECTORY = Path(os.environ["TEST_DIR"])
 
@@ -42,6 +43,26 @@ def unpicklable():
 @shared_task(name="soft_limit", soft_time_limit=0.2)
 def soft_limit():
     threading.Event().wait()
+
+
+@shared_task(name="hide_soft_limit", soft_time_limit=0.2)
+def hide_soft_limit():
+    with suppress(SoftTimeLimitExceeded):
+        threading.Event().wait()
+    raise ValueError("Not finished")
+
+
+@shared_task(name="decline", autoretry_for=[Exception], default_retry_delay=0)
+def decline():
+    raise Terminal(ValueError("The card was declined"))
+
+
+@shared_task(name="poll", bind=True)
+def poll(task):
+    if not task.request.retries:
+        unpicklable.apply_async(headers=task.request.headers, queue=task.request.delivery_info["routing_key"])
+        raise task.retry(countdown=0, headers={})
+    raise ValueError("Not polled")
 
 
 @shared_task(name="forward_headers", bind=True)

@@ -12,7 +12,7 @@ from functools import partial
 from uuid import uuid4
 
 import pytest
-from celery import Celery, current_app
+from celery import Celery, beat, current_app, signals
 from celery.app.trace import build_tracer
 from django.db import connections
 from django.db.models.expressions import RawSQL
@@ -236,6 +236,35 @@ def test_each_kind_of_failure_has_its_reason_and_our_own_tasks_have_no_letter(wo
     assert terms == {"task_raised", "soft_time_limit_exceeded", "unregistered_task", "invalid_message"}
     assert bytes(DeadLetter.objects.get(message_type="record").envelope_raw) == refused
     assert not (tmp_path / "unpickled").exists()
+
+
+@pytest.mark.slow
+def test_terminal_is_not_retried_and_a_soft_time_limit_gives_a_warning(worker):
+    for name in ("decline", "soft_limit", "hide_soft_limit"):
+        worker.send(name)
+    worker.wait_until_imported()
+
+    letters = {letter.message_type: letter for letter in DeadLetter.objects.all()}
+    assert letters["decline"].source_reason == "terminal"
+    assert letters["decline"].attempts_when_dlq == 1
+    codes = {name: [warning.code for warning in letter.get_warning_details()] for name, letter in letters.items()}
+    assert codes == {"decline": [], "soft_limit": ["may_have_run"], "hide_soft_limit": ["may_have_run"]}
+
+
+@pytest.mark.slow
+def test_only_the_call_that_beat_sent_is_periodic(worker, lea):
+    worker.app.conf.beat_schedule = {"poll": {"task": "poll", "schedule": 3600}}
+    service = beat.Service(worker.app, scheduler_cls=beat.Scheduler)
+    signals.beat_init.send(sender=service)
+
+    periodic_id = service.scheduler.apply_async(service.scheduler.schedule["poll"]).id
+    other_id = worker.send("poll")
+    eventually(lambda: DeadLetter.objects.count() == 4, "both calls and their subtasks have failed")
+
+    periodic = DeadLetter.objects.get(origin__is_periodic=True)
+    assert str(periodic.source_id) == periodic_id
+    assert periodic.origin["call"] == DeadLetter.objects.get(source_id=other_id).origin["call"]
+    assert worker.recover(periodic_id, lea).origin["is_periodic"]
 
 
 def test_recovery_resets_the_retry_count_and_the_times(celery, lea):

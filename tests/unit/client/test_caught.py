@@ -9,10 +9,11 @@ from uuid import uuid4
 import pytest
 from celery import Celery, current_task, signals
 from celery.app.trace import build_tracer
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, Reject
 from celery.utils.log import LoggingProxy
 
-from deadletters.client import Subject, attributed, report_failure
+import queues
+from deadletters.client import Subject, Terminal, attributed, report_failure
 from deadletters.client.error_classes import name_classes
 from deadletters.client.hooks.attempts import (
     CAUGHT_WARNING,
@@ -361,3 +362,43 @@ def test_a_failure_that_the_task_describes_is_kept_while_it_handles_an_excluded_
 
     assert "Could not refund" in outcome.failure.message
     assert name_classes([OSError]).isdisjoint(outcome.error_classes)
+
+
+class Declined(queues.Terminal):
+    pass
+
+
+def throw(error, cause=None):
+    raise error from cause
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        lambda: throw(Terminal("declined")),
+        lambda: throw(Declined),
+        lambda: throw(Terminal(ValueError("declined"))),
+        lambda: throw(Terminal("declined"), OSError()),
+        lambda: throw(ValueError("not charged"), Terminal("declined")),
+        lambda: throw(Reject(Terminal("declined"))),
+        lambda: throw(ExceptionGroup("charges", [Terminal("declined")])),
+    ],
+)
+def test_terminal_is_not_retried(run, task):
+    outcome = run(task, autoretry_for=[Exception])
+
+    assert outcome.reason == "terminal"
+    assert outcome.warnings == ()
+
+
+def test_other_errors_are_still_retried(run):
+    assert run(connect, autoretry_for=[Exception]).state == "RETRY"
+
+
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS])
+@pytest.mark.parametrize("handle", [report_failure, log.error])
+def test_caught_terminal_keeps_its_warning(run, handle, capture):
+    outcome = run(lambda: handle(Terminal("declined")), capture=capture)
+
+    assert outcome.reason == "terminal"
+    assert outcome.warnings == (CAUGHT_WARNING,)

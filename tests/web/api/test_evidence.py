@@ -10,6 +10,12 @@ from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
 from deadletters.common.digests import compute_message_digest
+from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, REDELIVERED_WARNING
+from deadletters.connectors.base import Batch, SourceKind
+from deadletters.connectors.importing.deaths import update_deliveries
+from deadletters.connectors.importing.jsonlines import parse_line
+from deadletters.connectors.importing.records import parse_record
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.lifecycle.rules import HELD, OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
@@ -17,7 +23,7 @@ from deadletters.recovery import services as run_services
 from deadletters.triage.letters import services
 from queues.db import fetch_all, fetch_value
 from tests.support.connectors import MemoryConnector, build_message
-from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
+from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure, with_warnings
 from tests.support.runs import reason_counts
 
 pytestmark = pytest.mark.django_db
@@ -33,7 +39,7 @@ def at(minute):
 
 def error(minute, *codes, **fields):
     task = {"body": BODY, "headers": HEADERS, "message_format": "celery", "source_reason": "task_raised"}
-    warnings = {"warnings": [f"About {code}." for code in codes], "warning_codes": codes}
+    warnings = {"warnings": [f"About {code}." for code in codes], "warning_codes": list(codes)}
     return failure(**task | warnings | fields, failed_at=at(minute))
 
 
@@ -75,6 +81,7 @@ def worker():
 
 QUEUED, DIED = error(1, "in_flight"), death(1, "in_flight")
 LOGGED = {"record_id": "end", "kind": "ended", "running_id": "death", "state": "SUCCESS", "has_logged_problem": True}
+WRAPPED_LIMIT = "ValueError: late\nCaused by: billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()"
 STORIES = {
     "known success": ([QUEUED, error(2, "in_flight"), success(3)], RECOVERED, set()),
     "later success of another call": ([QUEUED, success(2), success(3, body="[]")], RECOVERED, set()),
@@ -90,6 +97,9 @@ STORIES = {
     "no code": ([error(1, warnings=["It is still queued."]), error(2)], OPEN, {"other"}),
     "queued again": ([QUEUED, error(2), error(3, "in_flight")], OPEN, {"in_flight"}),
     "own retry": ([error(1, "sent_again"), error(2)], OPEN, {"sent_again"}),
+    "soft limit": ([error(1, source_reason="soft_time_limit_exceeded")], OPEN, {"may_have_run"}),
+    "hard limit": ([error(1, source_reason="time_limit_exceeded")], OPEN, {"may_have_run"}),
+    "wrapped soft limit": ([error(1, error=WRAPPED_LIMIT)], OPEN, {"may_have_run"}),
     "unknown code": ([error(1, "notice"), error(2, warning_codes=[{}])], OPEN, {"other"}),
 }
 
@@ -114,6 +124,80 @@ def test_dead_letter_copy_ends_the_wait(worker, rest):
     send(worker, QUEUED, *rest)
 
     assert DeadLetter.objects.filter(warnings__isnull=True).count() == DeadLetter.objects.count() == 1
+
+
+def delivery(number, **fields):
+    warnings = [REDELIVERED_WARNING] * (number > 1) + [BROKER_HAS_TASK_WARNING]
+    return error(number, **with_warnings(*warnings) | fields)
+
+
+REDRIVES = {
+    "all failed": ([delivery(1), delivery(2), delivery(3)], False),
+    "first is missing": ([delivery(2), delivery(3)], True),
+    "last is missing": ([delivery(1), delivery(2)], True),
+    "only the first": ([delivery(1)], True),
+    "one died": ([DIED, delivery(2), delivery(3)], True),
+    "one is of a retry": ([delivery(1, headers=HEADERS | {"retries": 1}), delivery(2), delivery(3)], True),
+    "one ran out of time": ([delivery(1), delivery(2), delivery(3, source_reason="soft_time_limit_exceeded")], True),
+}
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize(("records", "may_have_run"), REDRIVES.values(), ids=REDRIVES)
+def test_redriven_task_has_a_warning_unless_every_delivery_has_failed(records, may_have_run):
+    local = MemoryConnector("celery")
+    local.kind = SourceKind.WORKER
+    copy = build_message(
+        body=BODY.encode(),
+        headers=HEADERS,
+        destination="default",
+        reason=SourceReason.MAX_RECEIVES_EXCEEDED,
+        attempts=3,
+    )
+    reports = [(local, parse_record(record)) for record in records]
+
+    for order in permutations([(MemoryConnector("queue"), copy), *reports]):
+        with transaction.atomic():
+            for connector, message in order:
+                store_batch(connector, message)
+
+            codes = {warning.code for warning in DeadLetter.objects.get().get_warning_details()}
+            assert ("may_have_run" in codes) == may_have_run, order
+            transaction.set_rollback(True)
+
+
+def store_batch(connector, message):
+    messages, _ = update_deliveries(connector.name, Batch(messages=[message]))
+    store_messages(connector, messages)
+
+
+BEAT_HEADERS = {
+    "own mark": ({"deadletters-periodic-id": "task-1"}, True),
+    "copied mark": ({"deadletters-periodic-id": "parent", "celery_beat_task": True}, False),
+    "Celery": ({"celery_beat_task": True, "root_id": "task-1", "parent_id": None}, True),
+    "retry": ({"periodic_task_name": "poll", "root_id": "task-1", "parent_id": "task-1"}, True),
+    "subtask": ({"periodic_task_name": "poll", "root_id": "parent", "parent_id": "parent"}, False),
+    "replacement": ({"periodic_task_name": "poll", "root_id": "task-1", "replaced_task_nesting": 1}, False),
+    "application": ({"root_id": "task-1"}, False),
+}
+
+
+@pytest.mark.parametrize(("headers", "is_periodic"), BEAT_HEADERS.values(), ids=BEAT_HEADERS)
+@pytest.mark.parametrize("side", ["worker", "broker"])
+def test_headers_say_whether_beat_sent_a_task(worker, side, headers, is_periodic):
+    if side == "worker":
+        send(worker, error(1, headers=HEADERS | headers))
+    else:
+        store_messages(MemoryConnector("queue"), [build_message(body=BODY.encode(), headers=HEADERS | headers)])
+
+    assert DeadLetter.objects.get().origin.get("is_periodic", False) == is_periodic
+
+
+def test_worker_and_webhook_can_report_a_terminal_failure(worker):
+    send(worker, error(1, source_reason="terminal"))
+    store_messages(MemoryConnector("hook"), [parse_line(b'{"type": "a", "body": "", "source_reason": "terminal"}')])
+
+    assert list(DeadLetter.objects.values_list("cause", "source_reason")) == [("imported", "terminal")] * 2
 
 
 def test_remote_report_after_the_dead_letter_copy_names_the_copy(worker):

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.django_db
 
 FORM = "#recoverypolicy_form"
 TIME_LIMIT = {"source_reason": "soft_time_limit_exceeded", "error": "time limit exceeded"}
+INVALID = {"source_reason": "invalid_message", "error": "not a task"}
 COOLDOWN = {"waits_for_canary": ""}
 
 
@@ -51,14 +52,14 @@ def summarize(client, url, **changes):
 
 def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
     worker = RemoteWorker()
-    first = worker.fail(id="first", **TIME_LIMIT)
-    others = [worker.fail(id="type", type="billing.refund", **TIME_LIMIT), worker.fail(id="reason")]
+    first = worker.fail(id="first", **INVALID)
+    others = [worker.fail(id="type", type="billing.refund", **INVALID), worker.fail(id="reason")]
     url = get_offers(lead, first)[0]
 
     assert lead.post(url, get_form_data(lead.get(url), FORM) | COOLDOWN).status_code == 302
 
     apply.process_updates(seconds=AMPLE_SECONDS)
-    second = worker.fail(id="second", **TIME_LIMIT)
+    second = worker.fail(id="second", **INVALID)
     rollup.roll_up()
     assert [bool(refreshed(letter).next_recovery_at) for letter in (first, second, *others)] == [1, 1, 0, 0]
     DeadLetter.objects.exclude(next_recovery_at=None).update(next_recovery_at=timezone.now() - timedelta(minutes=1))
@@ -155,7 +156,7 @@ def test_form_offers_only_the_choices_of_the_source(lead):
 
 
 def test_list_names_a_reason_like_the_form(lead):
-    url = get_offers(lead, RemoteWorker().fail(**TIME_LIMIT))[0]
+    url = get_offers(lead, RemoteWorker().fail(**INVALID))[0]
     form = lead.get(url)
 
     response = lead.post(url, get_form_data(form, FORM), follow=True)
