@@ -49,7 +49,6 @@ nav:
       - operator-guide/recovery.md
       - operator-guide/bulk-edit.md
       - operator-guide/automatic-recovery.md
-      - operator-guide/outages.md
       - operator-guide/queues.md
       - operator-guide/sources.md
       - operator-guide/permissions.md

@@ -3,8 +3,8 @@
 from typing import Any
 
 from celery import Celery
-from django.apps import AppConfig
-from django.db.models.signals import post_migrate, pre_migrate
+from django.apps import AppConfig, apps
+from django.db.models.signals import post_migrate, post_save, pre_migrate
 
 
 class DeadLettersConfig(AppConfig):
@@ -19,6 +19,7 @@ class DeadLettersConfig(AppConfig):
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.lifecycle import sql
         from deadletters.models import DeadLetter, DeadLetterSubject
+        from deadletters.recovery import disabling
         from queues.core.dead_letters import CONNECTOR_PREFIX
         from queues.setup import definitions, fixtures, migrating
         from queues.transports.routes import RESERVED_PREFIXES
@@ -27,6 +28,8 @@ class DeadLettersConfig(AppConfig):
         pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
+        if apps.is_installed("django_celery_beat"):  # It saves this row after every change, even in bulk.
+            post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
         connect_by_default(_open_celery_connector)
         fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})

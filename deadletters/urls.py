@@ -11,6 +11,7 @@ from deadletters.web import (
     health,
     metrics,
     overview,
+    policies,
     search,
     sources,
     subjects,
@@ -113,6 +114,12 @@ urlpatterns = [
     path("runs/<uuid:run_id>/patch", runs.edit_patch, name="run_patch"),
     path("runs/<uuid:run_id>/start", runs.start, name="run_start"),
     path("runs/<uuid:run_id>/state", runs.change_state, name="run_action"),
+    # Recovery policies
+    path("policies/", policies.policy_list, name="policy_list"),
+    path("policies/add", policies.add, name="policy_add"),
+    path("policies/<int:policy_id>/edit", policies.edit, name="policy_edit"),
+    path("policies/<int:policy_id>/move", policies.move, name="policy_move"),
+    path("policies/<int:policy_id>/delete", policies.delete, name="policy_delete"),
     # Queues and workers
     path("queues/", queues.overview, name="queue_overview"),
     path("queues/pause", queues.pause, name="pause_create"),

@@ -7,16 +7,19 @@ from django.contrib import admin, messages
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import reverse
 
-from deadletters.admin.forms import OptimisticLockForm, get_source_choices
-from deadletters.admin.prefill import PrefilledAdmin
+from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.forms import OptimisticLockForm
 from deadletters.alerts.channels import AlertNotSent
 from deadletters.alerts.conditions import is_queue
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.base import permissions
+from deadletters.base.rights import get_allowed_sources
 from deadletters.conf import conf
-from deadletters.models import AlertKind, AlertRule, DeadLetter
+from deadletters.models import AlertKind, AlertRule
 from deadletters.models.letters import TYPE_PREFIX
+from deadletters.triage.groups.queries.examples import find_example
+from deadletters.triage.letters.queries.sources import get_source_choices
 
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
@@ -58,7 +61,7 @@ class AlertRuleForm(OptimisticLockForm):
 
 
 @admin.register(AlertRule)
-class AlertRuleAdmin(PrefilledAdmin):
+class AlertRuleAdmin(AuditedAdmin):
     audit_name = "alert_rule"
     has_sources = True
     form = AlertRuleForm
@@ -68,8 +71,16 @@ class AlertRuleAdmin(PrefilledAdmin):
     def get_sources(self, obj: AlertRule) -> list[str] | None:
         return [obj.source] if obj.source else None
 
-    def get_initial_for_letter(self, letter: DeadLetter) -> dict[str, Any]:
-        """A spike of one letter reports the next failure, which the conditions for new and regressed groups do not."""
+    def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
+        """Fill in the form from a group, which the `group` and `source` parameters select."""
+        if "group" not in request.GET:
+            return dict(super().get_changeform_initial_data(request))
+        letter = find_example(request.GET, get_allowed_sources(request.user, *self.get_permissions("add")))
+        if letter is None:
+            message = "The form is empty, because the group has no letter whose values can be entered here."
+            self.message_user(request, message, messages.WARNING)
+            return {}
+        # A spike of one letter reports the next failure, which the conditions for new and regressed groups do not.
         return {
             "name": f"Failures of {letter.message_type}"[:100],
             "kind": AlertKind.SPIKE,

@@ -14,6 +14,7 @@ from django.contrib.contenttypes.models import ContentType
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
 from django.db.models import Model, QuerySet
+from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, URLPattern
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
@@ -206,7 +207,7 @@ class AuditedAdmin(ReadOnlyAdmin):
         immutable_fields: Columns that users can enter only when adding a row.
     """
 
-    form = OptimisticLockForm
+    form: "type[ModelForm[Any]]" = OptimisticLockForm
     audit_name = ""
     required_permissions: Sequence[str] = ()
     automatic_fields: Sequence[str] = ()

@@ -12,9 +12,7 @@ from django.db.models import Model
 from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import add_service_error
 from deadletters.base.fields import ReasonField
-from deadletters.base.filters import SOURCES, get_source_table
 from deadletters.triage.letters.forms import TriageForm
-from deadletters.triage.letters.queries.sources import list_sources
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Any]
@@ -26,14 +24,6 @@ def serialize_row(obj: Model) -> dict[str, Any]:
     """Return the columns of a model instance as JSON-compatible values."""
     columns = {field.attname: field.value_from_object(obj) for field in obj._meta.concrete_fields}
     return dict(json.loads(json.dumps(columns, cls=DjangoJSONEncoder)))
-
-
-def get_source_choices(current: str) -> list[tuple[str | None, str]]:
-    """Return the choices for a `source` column. They include `current`, whose source may have been removed."""
-    names = {get_source_table(name): name for name in sorted({*SOURCES, *list_sources()})}
-    if current:
-        names.setdefault(current, current)
-    return [("", "All sources"), *names.items()]
 
 
 class TriageAdminForm(_ModelForm):

@@ -7,9 +7,10 @@ from django import forms
 from django.contrib import admin
 
 from deadletters.admin.base import AuditedAdmin
-from deadletters.admin.forms import OptimisticLockForm, get_source_choices
+from deadletters.admin.forms import OptimisticLockForm
 from deadletters.contents.subjects.fields import preview_rule
 from deadletters.models import SubjectRule
+from deadletters.triage.letters.queries.sources import get_source_choices
 
 PREVIEW = "_preview"
 """Name of the "Preview" submit button."""

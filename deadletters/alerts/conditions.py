@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 
 from django.db.models import (
     BooleanField,
+    Case,
     Count,
     Exists,
     F,
@@ -22,7 +23,9 @@ from django.db.models import (
     QuerySet,
     Subquery,
     Sum,
+    When,
 )
+from django.db.models.functions import Coalesce
 from django.urls import reverse
 
 from deadletters.conf import conf
@@ -37,12 +40,12 @@ from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
-    FingerprintSource,
     GroupCount,
     GroupFingerprint,
     GroupState,
     Reception,
     RecoveryItem,
+    RecoveryRun,
     RecoveryStatus,
     RemoteSource,
     RunKind,
@@ -103,10 +106,7 @@ def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     if rule.source:
         is_new = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).new)
     else:
-        # A probe can create a group, but is not counted as a failure of its source.
-        counted = FingerprintSource.objects.filter(fingerprint=OuterRef("fingerprint"), version=OuterRef("version"))
-        has_failed = Exists(GroupFingerprint.objects.filter(Exists(counted), group=OuterRef("pk")))
-        is_new = Q(has_failed, state=GroupState.NEW, state_at__gte=since)
+        is_new = Q(state=GroupState.NEW, state_at__gte=since)
     is_candidate = is_new | Q(last_seen_at__gte=since) if rule.message_type else is_new
     for group, types in _list_types(rule, _get_groups(rule, now).filter(is_candidate).annotate(is_new=is_new)):
         first_seen_at = min(each.first_seen_at for each in types)
@@ -134,7 +134,10 @@ def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
+    # A run that waits for the error to clear would otherwise announce the same outage again with its own sends.
+    was_sent_by_gate = Exists(RecoveryItem.objects.filter(pk=OuterRef("current_item_id"), run__has_gate=True))
     recent = _get_letters(rule).filter(
+        Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_sent_by_gate,
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
         dead_lettered_at__gte=since,
@@ -151,14 +154,21 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
     yield from _find_old_holds(rule, now, cutoff)
     fingerprint = OuterRef("fingerprint")
-    old = (
-        _get_unmuted_letters(rule, now)
-        .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
-        .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
-    )
     # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may
     # read the letters of all groups for each group.
-    old_type = Subquery(old.order_by("error_fingerprint").values("message_type")[:1])
+    open_types = (
+        _get_unmuted_letters(rule, now)
+        .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
+        .filter(recovery_status=RecoveryStatus.PENDING)
+        .order_by("error_fingerprint")
+        .values("message_type")
+    )
+    # A policy's failed send does not make a letter young again. No index fits that, so only some groups are searched.
+    has_gate = Exists(RecoveryRun.objects.filter(group_id=OuterRef("group"), has_gate=True, finished_at=None))
+    retried = open_types.filter(recovery_attempts__gt=0, first_dead_lettered_at__lt=cutoff)
+    old_type = Coalesce(
+        Subquery(open_types.filter(dead_lettered_at__lt=cutoff)[:1]), Case(When(has_gate, then=Subquery(retried[:1])))
+    )
     fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).annotate(old_type=old_type)
     groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff)
     if rule.source:

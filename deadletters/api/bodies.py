@@ -177,7 +177,7 @@ class PlanOptions(Body):
     stop_share = serializers.FloatField(required=False, help_text="Failure rate, up to 1, also required for a stop.")
     deadline_seconds = serializers.IntegerField(required=False, help_text="Time to wait for each outcome.")
     wait_seconds = serializers.IntegerField(
-        required=False, help_text="Time to wait for the error to clear, trying one letter at a time. 0 does not wait."
+        required=False, help_text="Time to wait for the error to clear, trying one letter a minute. 0 does not wait."
     )
     duplicates = serializers.ChoiceField(
         Duplicates.choices, required=False, help_text="How to send letters that are the same call."

@@ -17,7 +17,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from deadletters.base.labels import get_label, get_title
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import truncate
-from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
+from deadletters.models import Disposition, GroupState, OperatorAction, PolicyMode, RecoveryStatus
 from queues.core.sources import SHORT_NAMES
 from queues.masking.documents import mask
 from queues.masking.text import MASK, is_secret
@@ -71,6 +71,7 @@ ACTIONS = {
     "alert_rule_deleted": (gettext_lazy("Delete alert rule"), gettext_lazy("Deleted the alert rule “%(name)s”")),
     "policy_added": (gettext_lazy("Add policy"), gettext_lazy("Added the policy “%(name)s”")),
     "policy_changed": (gettext_lazy("Change policy"), gettext_lazy("Changed the policy “%(name)s”")),
+    "policy_moved": (gettext_lazy("Move policy"), gettext_lazy("Moved the policy “%(name)s” below “%(below)s”")),
     "policy_deleted": (gettext_lazy("Delete policy"), gettext_lazy("Deleted the policy “%(name)s”")),
     "subject_rule_added": (gettext_lazy("Add subject rule"), gettext_lazy("Added a rule for “%(subject_type)s”")),
     "subject_rule_changed": (
@@ -142,9 +143,9 @@ ACTIONS = {
     "run_wait_again": (gettext_lazy("Wait again"), gettext_lazy("Began to wait again, because the error has returned")),
     "run_continue": (
         gettext_lazy("Error cleared"),
-        gettext_lazy("Continued, because probe %(probes)s returned without an error"),
+        gettext_lazy("Continued, because a letter has succeeded"),
     ),
-    "run_wait_failed": (gettext_lazy("Stop waiting"), gettext_lazy("Stopped waiting after %(probes)s probe(s)")),
+    "run_wait_failed": (gettext_lazy("Stop waiting"), gettext_lazy("Stopped waiting for the error to clear")),
     "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
     "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),
     "dead_letter": (gettext_lazy("Dead-letter"), gettext_lazy("Dead-lettered the message")),
@@ -168,6 +169,11 @@ _FIELD_LABELS = {
     "muted_until_generation": gettext_lazy("muted until build"),
     "perspective": gettext_lazy("perspective"),
     "type": gettext_lazy("type"),
+    "mode": gettext_lazy("mode"),
+    "max_recoveries": gettext_lazy("limit"),
+    "first_delay_seconds": gettext_lazy("first delay (seconds)"),
+    "above": gettext_lazy("above"),
+    "below": gettext_lazy("below"),
     "suffix": gettext_lazy("end of the token"),
     "grace_hours": gettext_lazy("hours until older tokens expire"),
     "muted_until_count": gettext_lazy("muted until letter count"),  # Only in entries, which never change.
@@ -176,6 +182,7 @@ _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,
     "recovery_status": RecoveryStatus,
     "state": GroupState,
+    "mode": PolicyMode,
 }
 
 
@@ -218,8 +225,8 @@ def describe(action: OperatorAction) -> str:
 
     summary = _get_summary_format(code, before, after) % _get_summary_values(code, before, after)
 
-    if bool(before.get("is_safe_to_repeat")) != bool(after.get("is_safe_to_repeat")):
-        return _describe_declaration(summary, before, after)
+    if _has_third_mode(before) != _has_third_mode(after):
+        summary = _describe_third_mode(summary, before, after)
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
@@ -234,11 +241,17 @@ def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
     return ", ".join([summary, *_format_counts(after)])
 
 
-def _describe_declaration(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    if after.get("is_safe_to_repeat"):
-        policy, text = after, _("%(summary)s, and declared %(task)s of %(source)s safe to repeat")
+def _has_third_mode(policy: Mapping[str, Any]) -> bool:
+    # Entries never change, so older ones have the checkbox that the mode has replaced.
+    return policy.get("mode") == PolicyMode.REPEAT or bool(policy.get("is_safe_to_repeat"))
+
+
+def _describe_third_mode(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    if _has_third_mode(after):
+        policy, text = after, _("%(summary)s, which recovers %(task)s of %(source)s even if it may have done its work")
     else:
-        policy, text = before, _("%(summary)s, which no longer declares %(task)s of %(source)s safe to repeat")
+        policy = before
+        text = _("%(summary)s, which no longer recovers %(task)s of %(source)s if it may have done its work")
     return text % {"summary": summary, "task": policy.get("message_type"), "source": policy.get("source")}
 
 
@@ -255,6 +268,8 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
             return _("Retired the hook for %(type)s")
         case "export" if after.get("filter"):
             return _("Exported %(filter)s as %(format)s")
+        case "policy_moved" if "above" in after:
+            return _("Moved the policy “%(name)s” above “%(above)s”")
         case "save_view" if after.get("shared"):
             return _("Saved and shared the view “%(view)s”")
         case "change_view" if before.get("shared") != after.get("shared"):

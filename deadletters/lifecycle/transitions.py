@@ -13,8 +13,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from deadletters.base.wakeups import wake_dispatcher
-from deadletters.lifecycle.rules import RECOVERING, Decision, Event
-from deadletters.models import DeadLetter, ItemState, RecoveryItem, RunState
+from deadletters.lifecycle.rules import RECOVERING, Event
+from deadletters.models import DeadLetter, Decision, ItemState, RecoveryItem, RunState
 from deadletters.models.letters import DeadLetterQuerySet
 from queues.db import execute, fetch_all, fetch_value, uuid_array
 

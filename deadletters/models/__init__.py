@@ -4,6 +4,7 @@ from deadletters.models.activity import AuditText, LegalHold, Note, OperatorActi
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
 from deadletters.models.api import IdempotencyKey, TokenName
 from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
+from deadletters.models.decisions import Decision, DecisionKind
 from deadletters.models.erasure import Erasure
 from deadletters.models.groups import (
     FailureGroup,
@@ -30,9 +31,9 @@ from deadletters.models.letters import (
 )
 from deadletters.models.reception import Reception
 from deadletters.models.recovery import (
-    ExhaustedAction,
     Generation,
     ItemState,
+    PolicyMode,
     PolicyUpdateJob,
     RecoveryItem,
     RecoveryPolicy,
@@ -54,9 +55,10 @@ __all__ = [
     "DeadLetter",
     "DeadLetterPayload",
     "DeadLetterSubject",
+    "Decision",
+    "DecisionKind",
     "Disposition",
     "Erasure",
-    "ExhaustedAction",
     "FailureGroup",
     "FingerprintSource",
     "Generation",
@@ -78,6 +80,7 @@ __all__ = [
     "Note",
     "Occurrence",
     "OperatorAction",
+    "PolicyMode",
     "PolicyUpdateJob",
     "Poller",
     "Reception",

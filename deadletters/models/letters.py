@@ -8,6 +8,7 @@ from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.functions import RandomUUID
 from django.db import models
 from django.db.models import F, Q
+from django.db.models.fields.json import KT
 from django.db.models.functions import Collate, Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
@@ -76,7 +77,7 @@ class HoldReason(models.TextChoices):
     REFUSED = "refused", gettext_lazy("Recovery refused")
     NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
     NO_OUTCOME = "no_outcome", gettext_lazy("No outcome")
-    EXHAUSTED = "exhausted", gettext_lazy("Policy exhausted")
+    EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
 
 
 WAIT_KEY_SQL = (
@@ -86,6 +87,9 @@ WAIT_KEY_SQL = (
     " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\""
 )
 """The stored facts that tell a letter which is left to a person from the others. See `groups.queries.waits`."""
+
+QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
+"""Orders the letters of a stream. It stays jsonb, because a cast could reject a row that another system writes."""
 
 
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
@@ -137,7 +141,9 @@ class DeadLetter(models.Model):
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
         error_class: With `error_code`, as in `errors.fingerprints.Fingerprint`. Both are None until they are parsed.
-        repeat_count: How often automation has sent the letter although it may have run. See `repeats.sql`.
+        recovery_attempts: How often policies have sent the letter since it was last released.
+        next_recovery_at: When the letter is due. While it waits in a run, this is when the scheduler checks it again.
+        due_since: When the scheduler first found the letter due. It holds the letter a day later.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -186,7 +192,7 @@ class DeadLetter(models.Model):
     original_id = models.UUIDField(null=True)
     edited_version = models.IntegerField(null=True)
     recoveries_total = models.IntegerField(db_default=0)
-    repeat_count = models.IntegerField(db_default=0, editable=False)
+    due_since = models.DateTimeField(null=True, editable=False)
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
@@ -348,6 +354,31 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_due",
                 fields=["next_recovery_at", "dead_letter_id"],
                 condition=Q(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False),
+            ),
+            # For ending the delays of a group's letters when one of them succeeds.
+            models.Index(
+                name="wh_dead_letters_backoff",
+                fields=["error_fingerprint", "error_fingerprint_version"],
+                condition=Q(
+                    recovery_attempts__gt=0, recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False
+                ),
+            ),
+            # For recognising a message that a policy has sent, and that has returned as a new letter.
+            models.Index(
+                KT("origin__digest"),
+                F("source_table"),
+                F("first_dead_lettered_at"),
+                name="wh_dead_letters_sent_digests",
+                condition=Q(recovery_attempts__gt=0, origin__isnull=False),
+            ),
+            # For the first letter of a stream that has not been sent. Automation sends no later one.
+            models.Index(
+                F("stream_id"),
+                models.Func(template=QUEUE_POSITION_SQL, output_field=models.JSONField()),
+                F("first_dead_lettered_at"),
+                F("dead_letter_id"),
+                name="wh_dead_letters_stream_order",
+                condition=Q(stream_id__isnull=False, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD]),
             ),
             # For the overview's count of letters that were given up recently.
             models.Index(
@@ -533,6 +564,7 @@ class Occurrence(models.Model):
 
     Attributes:
         is_recovery_counted: The recovery has used one of those that the letter's policy allows.
+        recovery_policy_id: That policy, which may since have been deleted.
         import_key: For an imported failure, the hash by which a repeated import recognises it.
         replaced_fingerprint: That of a broker's error which a worker's has replaced. Its group's legal holds apply.
     """
@@ -559,6 +591,7 @@ class Occurrence(models.Model):
     recovery_sent_at = models.DateTimeField(null=True)
     recovery_actor = models.TextField(null=True)
     is_recovery_counted = models.BooleanField(db_default=False, editable=False)
+    recovery_policy_id = models.BigIntegerField(null=True, editable=False)
     outcome = models.TextField(choices=RecoveryOutcome, null=True)
     skip_reason = models.TextField(null=True)
     recovery_ended_at = models.DateTimeField(null=True)
@@ -588,6 +621,12 @@ class Occurrence(models.Model):
                 fields=["-recovery_ended_at"],
                 include=["outcome"],
                 condition=Q(recovery_ended_at__isnull=False),
+            ),
+            # For the recent sends on the Policies page.
+            models.Index(
+                name="deadletters_occurrences_policy",
+                fields=["recovery_policy_id", "-recovery_sent_at"],
+                condition=Q(recovery_policy_id__isnull=False),
             ),
         ]
 

@@ -3,36 +3,48 @@
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.indexes import GinIndex
 from django.db import models
-from django.db.models import Q
-from django.db.models.functions import Now
+from django.db.models import F, Q
+from django.db.models.functions import MD5, Cast, Now
 from django.db.models.lookups import Exact
 from django.urls import reverse
 from django.utils.functional import cached_property
 from django.utils.translation import gettext_lazy
 
-from deadletters.models.run_reasons import ItemReason, PauseReason, StopReason, format_reason
+from deadletters.models.run_reasons import ItemReason, PauseReason, StopReason, format_item_reason, format_reason
 from queues.core.outcomes import Cause, FailureReason
 from queues.models.fields import timestamps_in_range
 
+DEFAULT_LIMIT = 10
+DEFAULT_FIRST_DELAY_SECONDS = 60
 
-class ExhaustedAction(models.TextChoices):
-    """The action to take when a letter has used all its automatic recoveries."""
 
-    HOLD = "hold", gettext_lazy("Hold")
-    GIVE_UP = "give_up", gettext_lazy("Give up")
+class PolicyMode(models.TextChoices):
+    """What a policy does with the letters that it matches."""
+
+    MANUAL = "manual", gettext_lazy("Leave to a person")
+    RECOVER = "recover", gettext_lazy("Recover failures")
+    REPEAT = "repeat", gettext_lazy("Also recover tasks that may have done their work")
 
 
 class RecoveryPolicy(models.Model):
-    """The automatic recovery rule for the letters of a source, message type, error, cause and failure reason.
+    """An entry in the list of policies. The first that matches a letter decides; see `policies.sql`.
 
-    An empty field matches every letter. `deadletters_evaluate_policy` in `policies.sql` chooses among the policies
-    that match. The defaults are created once and can be edited in the admin.
+    An empty selector matches every letter. The exception is the cause of an automatic policy, which then covers only
+    ordinary failures: attempts exhausted, or imported and not terminal.
+
+    Attributes:
+        position: The place in the list. The defaults come after all other policies.
+        is_default: The policy came with the database. Its mode, limit and delay may have been edited.
+        max_recoveries: The limit: how often the policy sends a letter at most.
+        first_delay_seconds: The time from a failure or its import to the first send. Later delays double.
     """
 
     SELECTORS = ("source", "message_type", "error_class", "error_code", "cause", "failure_reason")
 
     id = models.BigAutoField(primary_key=True)
     name = models.CharField(max_length=100)
+    position = models.IntegerField(default=0, db_default=0)
+    is_default = models.BooleanField(default=False, db_default=False)
     # A `source_table`. There is no foreign key, because most sources have no row.
     source = models.CharField(max_length=200, blank=True, default="", db_default="")
     # A pattern in which `*` is the only wildcard.
@@ -44,42 +56,43 @@ class RecoveryPolicy(models.Model):
     failure_reason = models.IntegerField(
         choices=[(r.value, r.name.replace("_", " ").lower()) for r in FailureReason], null=True, blank=True
     )
-    is_automatic = models.BooleanField(db_default=True)
-    waits_for_canary = models.BooleanField(default=False, db_default=False)  # See `recovery.probes`.
-    # Declares that the task may run twice, even concurrently. Warnings of the class Repeat then allow automation.
-    is_safe_to_repeat = models.BooleanField(default=False, db_default=False)
-    max_recoveries = models.PositiveIntegerField(db_default=0)
-    cooldown_seconds = models.PositiveIntegerField(db_default=3600)
-    exhausted_action = models.TextField(choices=ExhaustedAction, db_default=ExhaustedAction.HOLD)
+    mode = models.TextField(choices=PolicyMode, default=PolicyMode.RECOVER, db_default=PolicyMode.RECOVER)
+    max_recoveries = models.PositiveIntegerField(default=DEFAULT_LIMIT, db_default=DEFAULT_LIMIT)
+    first_delay_seconds = models.PositiveIntegerField(
+        default=DEFAULT_FIRST_DELAY_SECONDS, db_default=DEFAULT_FIRST_DELAY_SECONDS
+    )
 
     class Meta:
         db_table = "deadletters_recovery_policies"
         required_db_vendor = "postgresql"
         verbose_name = "recovery policy"
         verbose_name_plural = "recovery policies"
+        ordering = ["is_default", "position", "id"]
         constraints = [
             models.UniqueConstraint(
                 name="deadletters_recovery_policies_unique",
                 fields=["cause", "failure_reason", "source", "message_type", "error_class", "error_code"],
                 nulls_distinct=False,
             ),
-            # Otherwise one policy would opt in terminal errors, messages that crash workers and imported letters.
             models.CheckConstraint(
-                name="deadletters_recovery_policies_automatic_has_cause", condition=Q(is_automatic=False) | ~Q(cause="")
+                name="deadletters_recovery_policies_mode_valid", condition=Q(mode__in=PolicyMode.values)
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_policies_declares_one_task",
-                condition=Q(is_safe_to_repeat=False)
-                | Q(is_automatic=True) & ~Q(source="") & ~Q(message_type="") & ~Q(message_type__contains="*"),
-            ),
-            models.CheckConstraint(
-                name="deadletters_recovery_policies_action_valid",
-                condition=Q(exhausted_action__in=ExhaustedAction.values),
+                name="deadletters_recovery_policies_repeats_one_task",
+                condition=~Q(mode=PolicyMode.REPEAT)
+                | ~Q(source="") & ~Q(message_type="") & ~Q(message_type__contains="*"),
             ),
         ]
 
     def __str__(self) -> str:
         return self.name
+
+    def get_absolute_url(self) -> str:
+        return reverse("deadletters:policy_list", fragment=f"policy-{self.pk}")
+
+    @property
+    def is_automatic(self) -> bool:
+        return self.mode != PolicyMode.MANUAL
 
     @property
     def names_one_task(self) -> bool:
@@ -154,11 +167,12 @@ class RecoveryRun(models.Model):
         patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
             text to keep numbers exact.
         confirmed_at: When a user started the run. `starts_at` can be later.
-        restarted_at: If set, the window and the stop rule count only the items that were sent since then.
-        wait_ends_at: The deadline of a run that waits for its canary (see `recovery.probes`), once it has started.
-        waiting_since: The start of its current wait, or None if it is not waiting.
-        last_probe_id: The item of the latest probe since then. `probe_count` counts the probes of all its waits.
-        cleared_at: When a probe ended the latest wait.
+        has_gate: The run waits for the error to clear, as every policy's run does. See `recovery.gate`.
+        waiting_since: When the gate closed, or None while it is open.
+        next_canary_at: When the closed gate can send its next canary. `canary_count` counts all that it has sent.
+        opened_at: When a success last opened the gate. The window and the stop rule count only later items.
+        interrupted_at: When the run was last paused, or its schedule disabled. Its letters' day starts again then.
+        wait_ends_at: When a manual run stops waiting. In a policy's run, each letter has a day of its own.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that its user may recover. The snapshot narrows them to those of its letters.
@@ -167,7 +181,6 @@ class RecoveryRun(models.Model):
             later gets a new version, and so is not sent.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
         failing_since: When the dispatcher began to get errors for this run, if it has had no success since.
-        recent_failure_count: For a scheduled run, the number of letters that failed since the last scan.
         row_version: A counter for optimistic locking.
     """
 
@@ -198,13 +211,13 @@ class RecoveryRun(models.Model):
     started_at = models.DateTimeField(null=True)
     finished_at = models.DateTimeField(null=True)
     has_passed_canary = models.BooleanField(db_default=False)
-    restarted_at = models.DateTimeField(null=True)
-    wait_ends_at = models.DateTimeField(null=True)
+    has_gate = models.BooleanField(default=False, db_default=False)
     waiting_since = models.DateTimeField(null=True)
-    next_probe_at = models.DateTimeField(null=True)
-    last_probe_id = models.UUIDField(null=True)
-    probe_count = models.IntegerField(db_default=0)
-    cleared_at = models.DateTimeField(null=True)
+    next_canary_at = models.DateTimeField(null=True)
+    canary_count = models.IntegerField(db_default=0)
+    opened_at = models.DateTimeField(null=True)
+    interrupted_at = models.DateTimeField(null=True)
+    wait_ends_at = models.DateTimeField(null=True)
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")  # A StopReason code.
@@ -212,7 +225,6 @@ class RecoveryRun(models.Model):
     pause_reason = models.TextField(db_default="")  # A PauseReason code. Empty if a user has paused the run.
     dispatched_at = models.DateTimeField(null=True)
     failing_since = models.DateTimeField(null=True)
-    recent_failure_count = models.IntegerField(null=True)
     row_version = models.IntegerField(db_default=1)
 
     class Meta:
@@ -273,9 +285,7 @@ class RecoveryRun(models.Model):
             models.Index(name="deadletters_runs_group", fields=["group_id", "-created_at"]),
             GinIndex(name="deadletters_runs_fingerprints", fields=["fingerprints"]),
             # For the group page, which polls for runs that wait or have waited.
-            models.Index(
-                name="deadletters_runs_waits", fields=["finished_at"], condition=Q(wait_ends_at__isnull=False)
-            ),
+            models.Index(name="deadletters_runs_gates", fields=["finished_at"], condition=Q(has_gate=True)),
             # For listing the retries of a build.
             models.Index(
                 name="deadletters_runs_generation", fields=["generation"], condition=Q(kind=RunKind.BUILD_RETRY)
@@ -304,11 +314,31 @@ class RecoveryRun(models.Model):
 
     @property
     def is_waiting_for_canary(self) -> bool:
-        return self.waiting_since is not None and not self.stop_reason
+        return self.waiting_since is not None and not self.stop_reason and not self.has_ended
+
+    @property
+    def has_opened(self) -> bool:
+        """True if a success has opened the run's gate. A policy's run starts with the `opened_at` of the last one."""
+        return self.opened_at is not None and self.opened_at >= (self.started_at or self.opened_at)
+
+    @property
+    def is_by_policy(self) -> bool:
+        """True for the run through which policies send the letters of one group and source."""
+        return self.has_gate and self.kind == RunKind.SCHEDULE
+
+    @property
+    def is_automatic(self) -> bool:
+        """True if no person has asked for the run, so that it follows the recovery schedule."""
+        return self.is_by_policy or self.kind == RunKind.BUILD_RETRY
 
     @cached_property
-    def last_probe(self) -> "RecoveryItem | None":
-        return self.items.filter(pk=self.last_probe_id).first() if self.last_probe_id else None
+    def last_canary(self) -> "RecoveryItem | None":
+        """The item that the gate has sent last since it closed."""
+        return self.get_canaries().order_by("-sent_at").first() if self.waiting_since else None
+
+    def get_canaries(self) -> "models.QuerySet[RecoveryItem]":
+        """Return the items that a closed gate has sent since it closed."""
+        return self.items.filter(sends_left__isnull=False, sent_at__gte=self.waiting_since)
 
     @property
     def stop_message(self) -> str:
@@ -337,19 +367,24 @@ class ItemState(models.TextChoices):
     TIMED_OUT = "timed_out", gettext_lazy("Timed out")
 
 
+TRIED_POSITION = 2**40
+"""Added to the position of an item that has failed and waits again."""
+RANDOM_ORDER = MD5(Cast("item_id", models.TextField()))
+"""Shuffles the items of a run, in a way that can be indexed."""
+
+
 class RecoveryItem(models.Model):
     """A letter in the snapshot of a run.
 
-    The letter is sent only if its `cycle` and `row_version` are unchanged. There is no foreign key to the letter, so
-    the run's report survives a purge.
+    The letter is sent only if its `cycle` and `row_version` are unchanged, unless the scheduler has selected it. There
+    is no foreign key to the letter, so the run's report survives a purge.
 
     Attributes:
         position: The order in which the items are sent, after the canaries.
         call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
-        is_canary: The letter is one of those that the run tries first.
-        is_probe: The letter is a canary that was sent to find out whether its error has cleared.
-        return_count: How often the letter failed after a probe had succeeded, and then waited again.
-        reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
+        is_canary: The letter is one of those that a run without a gate tries first.
+        sends_left: How often a gate may still send the letter. None if the run has no gate, or has let the letter go.
+        reason: An `ItemReason`, or the `Decision` that rejected the letter. `reason_params` has the label's parameters.
         delayed_until: When the message is due, if it has an ETA, its handler raised `Delay`, or it is retrying.
         is_retrying: An attempt has failed since the item was sent, and was not the last.
     """
@@ -362,8 +397,7 @@ class RecoveryItem(models.Model):
     call_id = models.UUIDField(null=True, editable=False)
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
-    is_probe = models.BooleanField(db_default=False)
-    return_count = models.IntegerField(db_default=0)
+    sends_left = models.IntegerField(null=True)
     cycle = models.IntegerField()
     row_version = models.IntegerField()
     fingerprint = models.CharField(max_length=16, null=True)
@@ -417,6 +451,21 @@ class RecoveryItem(models.Model):
                 fields=["run", "stream_id", "position"],
                 condition=Q(state=ItemState.WAITING, stream_id__isnull=False),
             ),
+            # For choosing a gate's canary: at random, among the letters that have the most sends left.
+            models.Index(
+                F("run"),
+                F("state"),
+                F("sends_left").desc(),
+                RANDOM_ORDER,
+                name="deadletters_items_canaries",
+                condition=Q(sends_left__isnull=False),
+            ),
+            # For the latest outcomes, which open and close a gate.
+            models.Index(
+                name="deadletters_items_latest",
+                fields=["run", "-sent_at"],
+                condition=Q(sends_left__isnull=False, sent_at__isnull=False),
+            ),
             # For timing out items that have no outcome.
             models.Index(name="deadletters_items_overdue", fields=["deadline_at"], condition=Q(state=ItemState.SENT)),
         ]
@@ -424,7 +473,7 @@ class RecoveryItem(models.Model):
     @property
     def reason_message(self) -> str:
         """The translated reason, or an empty string."""
-        return format_reason(ItemReason, self.reason, self.reason_params)
+        return format_item_reason(self.reason, self.reason_params)
 
 
 class Generation(models.Model):

@@ -8,6 +8,8 @@ from collections import defaultdict
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.models.decisions import Decision
+
 
 class StopReason(models.TextChoices):
     """Why a run ended without sending all of its letters."""
@@ -17,15 +19,7 @@ class StopReason(models.TextChoices):
     TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
     CLAIMS_LOST = "claims_lost", _("stopped automatically: workers keep getting lost while they send its letters")
     CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
-    ERROR_DID_NOT_CLEAR = (
-        "error_did_not_clear",
-        _("stopped waiting: the error had not cleared after %(probes)s probe(s)"),
-    )
-    NO_PROBE_SENT = (
-        "no_probe_sent",
-        _("stopped waiting without a probe: the run was paused, or no letter was first in its stream"),
-    )
-    NO_RECEIPTS = "no_receipts", _("stopped waiting: %(source)s sends no receipts, so no probe can be confirmed")
+    ERROR_DID_NOT_CLEAR = "error_did_not_clear", _("stopped automatically: its time to wait has ended")
     DISPATCH_FAILED = "dispatch_failed", _("stopped automatically after repeated %(error)s; see the worker's log")
     INVALID_PLAN = "invalid_plan", _("invalid plan: %(error)s")
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
@@ -45,32 +39,18 @@ class PauseReason(models.TextChoices):
 
 
 class ItemReason(models.TextChoices):
-    """Why an item was not recovered. Most codes come from `rejections.sql` and `recover.sql`."""
+    """Why an item was not recovered, unless its letter's `Decision` says so."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
-    WITHDRAWN = "withdrawn", _("taken back from its queue by Give up, Hold or Stop, or by news of another delivery")
-    HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
-    WAITS_AGAIN = "waits_again", _("left to the next run, because it joined this one late")
-    KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters were recovered")
+    WITHDRAWN = "withdrawn", _("taken back from its queue before it was delivered")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
     RECOVERED_EARLIER = "recovered_earlier", _("an earlier delivery returned without an error")
     REDELIVERED = "redelivered", _("already redelivered")
-    GIVEN_UP = "given_up", _("given up")
     CHANGED = "changed", _("changed after it was selected")
-    HELD = "held", _("on hold")
-    MUTED = "muted", _("muted")
-    LINKED_TASK = "linked_task", _("one of its linked tasks has no automatic policy")
-    MANUAL_POLICY = "manual_policy", _("its policy is no longer automatic")
-    IN_FLIGHT = "in_flight", _("another delivery may still do the work")
-    HAS_WARNINGS = "has_warnings", _("it has a warning that nobody has acknowledged")
-    NO_RETRIES_LEFT = "no_retries_left", _("it may have run already, and has no automatic retries left")
-    REPEAT_NOT_DUE = "repeat_not_due", _("left to its policy, because it is too soon to repeat it")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
     LOCKED = "locked", _("locked by another transaction")
-    STREAM_BLOCKED = "stream_blocked", _("an earlier dead letter blocks its stream")
     CONFLICT = "conflict", _("a message with the same ID is already queued")
-    UNSUPPORTED = "unsupported", _("its source is not supported")
     NO_DESTINATION = "no_destination", _("it has no destination; choose one, or see the letter")
     BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")
     NOT_PERMITTED = "not_permitted", _("the user who prepared the run may not recover letters of its source")
@@ -85,7 +65,6 @@ class ItemReason(models.TextChoices):
     WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")
 
     # Identical calls.
-    DUPLICATE = "duplicate", _("left open, because the run has not seen the newest identical call return")
     DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call was recovered")
     DUPLICATE_DIFFERS = "duplicate_differs", _("left open, because the newest call had other parameter names")
     DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known outcome, and may still be running")
@@ -111,3 +90,11 @@ def format_reason(choices: type[models.TextChoices], code: str, params: object) 
     if isinstance(params, dict):
         values.update({name: f"{value:,}" if isinstance(value, int) else value for name, value in params.items()})
     return str(choices(code).label) % values
+
+
+def format_item_reason(code: str, params: object) -> str:
+    """Return the translated label of `RecoveryItem.reason`. That of a `Decision` is its sentence, as a phrase."""
+    if code in ItemReason.values or code not in list(Decision):
+        return format_reason(ItemReason, code, params)
+    sentence = str(Decision(code).reason)
+    return sentence[:1].lower() + sentence[1:].removesuffix(".")

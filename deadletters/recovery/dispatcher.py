@@ -18,11 +18,13 @@ from deadletters.audit.log import record
 from deadletters.base.exceptions import error_message
 from deadletters.base.wakeups import wake_dispatcher_after
 from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.policies.apply import try_share_policies
 from deadletters.lifecycle.rules import Event
+from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.lifecycle.transitions import cancel_recoveries
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
-from deadletters.recovery import duplicates, patching, probes, store, waits
+from deadletters.recovery import duplicates, gate, patching, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.snapshot import take_snapshot
@@ -35,6 +37,8 @@ log = get_logger(__name__)
 
 IS_DUE = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
 MAX_ITEMS_PER_STEP = 1_000
+MAX_IDLE_GATES = 5
+"""Closed gates that one call checks in vain. Hundreds can wait for hours, so they take turns."""
 MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
 MAX_FAILING_TIME = timedelta(minutes=15)
@@ -47,15 +51,23 @@ CountCache = dict[UUID, ItemCounts]
 def dispatch_runs(seconds: float) -> bool:
     """Advance the due runs in turn until all are idle. Return True if `seconds` passed first."""
     deadline = time.monotonic() + seconds
-    idle: set[UUID] = set()
+    idle: list[RecoveryRun] = []
     cache: CountCache = {}
     while time.monotonic() < deadline:
         if not _dispatch_next(idle, cache):
             # The process that has locked a run may have counted its items before the outcome that woke this one.
-            if RecoveryRun.objects.filter(state=RunState.RUNNING).exclude(pk__in=idle).exists():
+            if RecoveryRun.objects.filter(_may_have_work(idle), state=RunState.RUNNING).exists():
                 wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
             return False
     return True
+
+
+def _may_have_work(idle: list[RecoveryRun]) -> Q:
+    """Match the runs that are worth a step, after these have turned out to be idle."""
+    is_other = ~Q(pk__in=[run.pk for run in idle])
+    if sum(run.waiting_since is not None for run in idle) < MAX_IDLE_GATES:
+        return is_other
+    return is_other & (Q(waiting_since=None) | ~Q(stop_reason="") | gate.HAS_CANARY_WORK)
 
 
 def dispatch_run(run_id: UUID) -> None:
@@ -69,9 +81,14 @@ def _lock_due_runs() -> QuerySet[RecoveryRun]:
 
 
 @transaction.atomic
-def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
+def _dispatch_next(idle: list[RecoveryRun], cache: CountCache) -> bool:
     """Step the run that has waited longest, and add it to `idle` if it had no work. Return False if there is none."""
-    run = _lock_due_runs().exclude(pk__in=idle).order_by(F("dispatched_at").asc(nulls_first=True), "run_id").first()
+    run = (
+        _lock_due_runs()
+        .filter(_may_have_work(idle))
+        .order_by(F("dispatched_at").asc(nulls_first=True), "run_id")
+        .first()
+    )
     if run is None:
         return False
     now, failing_since = database_now(), None
@@ -86,7 +103,7 @@ def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
             progressed = True  # The next step ends the run.
     RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=now, failing_since=failing_since)
     if not progressed:
-        idle.add(run.pk)
+        idle.append(run)
     elif run.pk in cache:
         cache[run.pk].run_timestamp = now
     return True
@@ -95,14 +112,36 @@ def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
 def _step(run: RecoveryRun, cache: CountCache) -> bool:
     """Take the next step of a locked run. Return False if the run has to wait."""
     if run.stop_reason:
-        has_more = _withdraw_scheduled(run)
-        store.withdraw_blocked_items(run.pk)
-        if not (has_more or probes.hold_unsent_letters(run) or store.skip_waiting_items(run.pk)):
-            store.end_run(run.pk, RunState.STOPPED)
+        continue_stopping(run)
         return True
     if run.state == RunState.PREPARING:
         take_snapshot(run)
         return True
+    if not (plan := _get_plan(run)):
+        return True
+    if run.state == RunState.READY:
+        _start(run, plan)
+        return True
+    if run.is_automatic and not _may_automate(run):
+        return False
+    if run.waiting_since:
+        cache.pop(run.pk, None)
+        return gate.step(run, plan)
+    return _step_running(run, plan, cache)
+
+
+def continue_stopping(run: RecoveryRun) -> None:
+    """Skip a batch of the items of a locked run that has a stop reason, and end the run once none are left."""
+    has_more = _withdraw_scheduled(run)
+    store.withdraw_blocked_items(run.pk)
+    has_more |= store.skip_waiting_items(run.pk) == store.SKIP_BATCH_SIZE
+    has_more |= gate.let_go(run) == store.SKIP_BATCH_SIZE
+    if not has_more:
+        store.end_run(run.pk, RunState.STOPPED)
+
+
+def _get_plan(run: RecoveryRun) -> Plan | None:
+    """Return a run's plan. If that or its patch is invalid, stop the run and return None."""
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
         try:
             plan = Plan.from_json(run.plan)
@@ -110,20 +149,30 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
                 Patch(run.patch)  # Validates it.
         except ValidationError as error:
             store.set_stop_reason(run.pk, StopReason.INVALID_PLAN, error=error_message(error))
-            return True
-    if run.state == RunState.READY:
-        if plan.duplicates == Duplicates.NEWEST:
-            duplicates.skip_older(run, plan)
-        if plan.wait_seconds:
-            probes.begin_wait(run, plan)
-        else:
-            store.mark_canaries(run.pk, plan.canary)
-        store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
+            return None
+    return plan
+
+
+def _start(run: RecoveryRun, plan: Plan) -> None:
+    if plan.duplicates == Duplicates.NEWEST:
+        duplicates.skip_older(run, plan)
+    if plan.wait_seconds:
+        gate.start(run, plan)
+    else:
+        store.mark_canaries(run.pk, plan.canary)
+    store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
+
+
+def _may_automate(run: RecoveryRun) -> bool:
+    """Return False while a policy is being changed. If the schedule is disabled, also take back the queued items."""
+    if not try_share_policies():
+        wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
+        return False
+    if is_recovery_enabled():
         return True
-    if run.waiting_since:
-        cache.pop(run.pk, None)
-        return probes.step(run, plan)
-    return _step_running(run, plan, cache)
+    RecoveryRun.objects.filter(pk=run.pk).update(interrupted_at=Now())
+    store.take_back_items(run.pk)
+    return False
 
 
 def _withdraw_scheduled(run: RecoveryRun) -> bool:
@@ -132,7 +181,7 @@ def _withdraw_scheduled(run: RecoveryRun) -> bool:
     letters = runs.select_recovering(run).filter(current_item_id__in=items.values("pk"))
     if cancellation := cancel_recoveries(letters.exclude(last_event=Event.CANCEL)):
         after = cancellation.as_json()
-        record(actor=probes.ACTOR, action="run_stop", run_id=run.pk, group_id=run.group_id, after=after)
+        record(actor=gate.ACTOR, action="run_stop", run_id=run.pk, group_id=run.group_id, after=after)
     return cancellation.has_more
 
 
@@ -146,12 +195,11 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     counts = cache[run.pk] = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
     # This follows the count, so that the run cannot end with a success whose duplicates are still open.
-    if plan.duplicates == Duplicates.NEWEST and (closed := duplicates.close_older(run)) != 0:
+    if (plan.duplicates == Duplicates.NEWEST or run.is_by_policy) and (closed := duplicates.close_older(run)) != 0:
         return bool(closed)
 
-    if probes.should_wait_again(run, plan, counts):
-        probes.begin_wait(run, plan)
-        return True
+    if run.has_gate:
+        return _step_open_gate(run, plan, counts)
     if reason := counts.get_stop_reason(run, plan):
         store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
@@ -167,10 +215,18 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     return _send(run, plan, counts)
 
 
+def _step_open_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    if gate.should_close(run, plan, counts):
+        gate.close(run, counts)
+        return True
+    if gate.update_items(run):
+        counts.counted_at = 0  # The cached counts lack the items that wait again.
+        return True
+    return counts.waiting > 0 and _send(run, plan, counts)
+
+
 def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
-    """Requeue the failed items of a run that has no waiting ones, or end it. Return False if it did neither."""
-    if run.cleared_at and probes.return_failed_items(run, sent_before=run.cleared_at):
-        return True  # They were still in flight when the error cleared.
+    """End a run that has no waiting items. Return False if it has to wait for outcomes."""
     if counts.in_flight or counts.delayed:
         return False
     store.end_run(run.pk, RunState.FINISHED)
@@ -185,7 +241,7 @@ def end_canary(run: RecoveryRun) -> None:
         return
     after = {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}
     store.update_run(run.pk, **after)
-    record(actor=probes.ACTOR, action="run_pause_canary", run_id=run.pk, group_id=run.group_id, after=after)
+    record(actor=gate.ACTOR, action="run_pause_canary", run_id=run.pk, group_id=run.group_id, after=after)
     log.warning("recovery_run_paused", run_id=str(run.pk))
 
 
@@ -206,7 +262,12 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1:
         return False
-    if plan.duplicates != Duplicates.CONCURRENT and (skipped := store.skip_unconfirmed_calls(run)):
+    # A policy's letters wait until the other call's outcome is known.
+    if (
+        not run.is_by_policy
+        and plan.duplicates != Duplicates.CONCURRENT
+        and (skipped := store.skip_unconfirmed_calls(run))
+    ):
         counts.waiting -= skipped
         return True
     send_items = patching.send_items if run.patch else store.send_items

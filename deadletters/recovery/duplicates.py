@@ -12,7 +12,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.contents.payloads.letters import PARAMETERS
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import DeadLetter, Disposition, RecoveryRun
+from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
@@ -38,17 +38,41 @@ WITH ranked AS (
      WHERE i.run_id = %(run)s AND i.state = 'waiting' AND i.call_id IS NOT NULL
 )
 UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', ended_at = now()
- WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1))
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1)) AND (state = 'waiting') IS TRUE
 """  # noqa: S608 - built from constants
 
+# A policy's run gains letters as it goes. One that has failed may yet be sent again, so it still stands for older ones.
+_SKIP_OLDER_PERIODIC_SQL = f"""
+WITH ranked AS (
+    SELECT i.item_id, row_number() OVER (
+           PARTITION BY i.call_id ORDER BY l.first_dead_lettered_at DESC, l.dead_letter_id DESC) AS rank,
+           l.first_dead_lettered_at
+           <= max(i.sent_at) FILTER (WHERE i.state = 'recovered') OVER (PARTITION BY i.call_id) AS has_run_since
+      FROM deadletters_recovery_items i
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
+     WHERE i.run_id = %s AND i.state <> 'skipped' AND i.call_id IS NOT NULL
+       AND l.origin @> '{{"is_periodic": true}}'
+       AND (i.state IN ('waiting', 'sent', 'recovered')
+            OR l.recovery_status = {RecoveryStatus.PENDING} AND l.next_recovery_at IS NOT NULL)
+)
+UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', ended_at = now()
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1 OR has_run_since)) AND (state = 'waiting') IS TRUE
+"""  # noqa: S608 - built from constants
+
+# A success stands only for the calls that had failed when it was sent.
 _SUPERSEDED_SQL = """
 SELECT item_id, dead_letter_id, newest::uuid
   FROM (SELECT item_id, dead_letter_id, state,
-               max(dead_letter_id::text) FILTER (WHERE state = 'recovered') OVER (PARTITION BY call_id) AS newest
+               max(dead_letter_id::text) FILTER (WHERE state = 'recovered') OVER call AS newest,
+               max(coalesce(sent_at, ended_at)) FILTER (WHERE state = 'recovered') OVER call AS sent_at
           FROM deadletters_recovery_items
          WHERE run_id = %s AND call_id IS NOT NULL
-           AND (state = 'recovered' OR state = 'skipped' AND reason = 'duplicate')) i
- WHERE state = 'skipped' AND newest IS NOT NULL LIMIT %s
+           AND (state = 'recovered' OR state = 'skipped' AND reason = 'duplicate')
+        WINDOW call AS (PARTITION BY call_id)) i
+ WHERE state = 'skipped' AND newest IS NOT NULL AND NOT EXISTS (
+       SELECT FROM wh_dead_letters l
+        WHERE l.dead_letter_id = i.dead_letter_id AND l.first_dead_lettered_at > i.sent_at OFFSET 0)
+ LIMIT %s
 """
 
 _DECIDE_SQL = f"""
@@ -67,12 +91,18 @@ def skip_older(run: RecoveryRun, plan: Plan) -> None:
     execute(_SKIP_OLDER_SQL, {"run": run.pk, "include_held": plan.include_held, "confirmed_at": run.confirmed_at})
 
 
+def skip_older_periodic(run: RecoveryRun) -> None:
+    """Leave only the newest of the identical calls that beat has sent waiting in a policy's run."""
+    execute(_SKIP_OLDER_PERIODIC_SQL, [run.pk])
+
+
 def close_older(run: RecoveryRun) -> int | None:
     """Give up a batch of the letters whose call has succeeded, except those that are held or have changed.
 
     Returns the size of the batch, or None if the run has to try again.
     """
-    if not (rows := fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE])):
+    has_duplicates = run.items.filter(state=ItemState.SKIPPED, reason=Decision.DUPLICATE).exists()
+    if not (rows := fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE]) if has_duplicates else []):
         return 0
     item_ids = [item_id for item_id, _, _ in rows]
     newest_ids = {letter_id: newest_id for _, letter_id, newest_id in rows}

@@ -4,11 +4,11 @@ This covers messages that were sent before their workers were deployed, or while
 """
 
 from datetime import timedelta
-from uuid import UUID
 
 from django.db import transaction
 
 from deadletters.base.timeouts import statement_timeout
+from deadletters.models import DeadLetter
 from deadletters.recovery import scheduler
 from queues.conf import conf
 from queues.db import fetch_all
@@ -19,14 +19,16 @@ QUERY_TIMEOUT_SECONDS = 30
 
 
 @transaction.atomic
-def start_recovery() -> UUID | None:
-    """Start a run for the oldest `BATCH_ROWS` eligible letters. Return its id, or None if no run was started."""
+def start_recovery() -> int:
+    """Make the oldest `BATCH_ROWS` eligible letters due, and return their number."""
     if not scheduler.try_lock():
-        return None
+        return 0
     worker_timeout = timedelta(seconds=conf().instance_timeout_seconds)
     with statement_timeout(QUERY_TIMEOUT_SECONDS):
         params = [worker_timeout, BATCH_ROWS]
         ids = [letter_id for (letter_id,) in fetch_all("SELECT deadletters_lock_newly_handled(%s, %s)", params)]
-    now = database_now()
-    ids = scheduler.postpone_letters_in_runs(ids, now)
-    return scheduler.start_run(ids, now, reason="A handler became available") if ids else None
+    if ids:
+        now = database_now()
+        DeadLetter.objects.filter(pk__in=ids).update(next_recovery_at=now)
+        scheduler.process_letters(ids, now)
+    return len(ids)

@@ -161,7 +161,7 @@ def _edit_and_send(
     sent, skipped = store.send_batch(run, plan, [item.pk])
     if skipped:
         item.refresh_from_db()
-        raise PatchMismatch(ItemReason(item.reason), **(item.reason_params or {}))
+        raise PatchMismatch(item.reason, **(item.reason_params or {}))
     return sent
 
 
@@ -182,7 +182,7 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) ->
         raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
 
 
-def _skip(item: RecoveryItem, reason: ItemReason, params: dict[str, object]) -> None:
+def _skip(item: RecoveryItem, reason: str, params: dict[str, object]) -> None:
     RecoveryItem.objects.filter(pk=item.pk).update(
         state=ItemState.SKIPPED, reason=reason, reason_params=params, ended_at=Now()
     )

@@ -14,6 +14,7 @@ from django.utils.translation import gettext_lazy
 from deadletters.base.exceptions import field_error
 from deadletters.conf import MAX_WAIT_SECONDS, conf
 from deadletters.models import RecoveryRun
+from deadletters.models.recovery import DEFAULT_LIMIT
 from deadletters.recovery.progress import format_duration
 
 MAX_CANARY = 1_000
@@ -44,7 +45,7 @@ class Plan:
         stop_failures: Minimum number of failures for an automatic stop, or None to never stop.
         stop_share: Minimum failure rate, from 0 to 1, for an automatic stop.
         deadline_seconds: Time after which a sent item without an outcome times out.
-        wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.probes`.
+        wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.gate`.
         duplicates: A value of `Duplicates`.
         ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
@@ -115,7 +116,7 @@ class Plan:
 
     @classmethod
     def for_waiting(cls) -> Self:
-        """Return the default plan of a run that waits for its canary."""
+        """Return the default plan of a manual run that waits for the error to clear."""
         return cls(wait_seconds=math.ceil(conf().wait_seconds))
 
     def as_json(self) -> dict[str, Any]:
@@ -145,7 +146,8 @@ class Plan:
         """Return a translated one-line summary."""
         if self.wait_seconds:
             duration = format_duration(self.wait_seconds)
-            parts = [_("wait up to %(duration)s for the error to clear") % {"duration": duration}]
+            text = _("wait up to %(duration)s for the error to clear, sending each letter at most %(limit)s times")
+            parts = [text % {"duration": duration, "limit": DEFAULT_LIMIT}]
         elif self.canary:
             parts = [_("canary of %(count)s") % {"count": f"{self.canary:,}"}]
         else:
@@ -157,6 +159,8 @@ class Plan:
         parts.append(_("at most %(count)s in flight") % {"count": f"{self.in_flight:,}"})
         if self.stop_failures:
             rule = _("stop after %(count)s failures if the failure rate reaches %(rate)s")
+            if self.wait_seconds:
+                rule = _("wait again after %(count)s failures if the failure rate reaches %(rate)s")
             parts.append(rule % {"count": f"{self.stop_failures:,}", "rate": f"{self.stop_share:.0%}"})
         else:
             parts.append(_("no automatic stop"))

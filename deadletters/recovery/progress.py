@@ -36,7 +36,7 @@ class Progress:
         state: A `RunState`, or "starting" for a started run that waits for its start time or for a worker.
         counts: The number of items in each `ItemState`.
         canary: The size of the canary, or 0 once the run has passed it.
-        is_waiting_for_canary: The run is sending probes.
+        is_waiting_for_canary: The run's gate is closed.
         stop_message: The translated stop reason, if any.
     """
 

@@ -30,10 +30,10 @@ from deadletters.connectors import destinations
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
-from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunKind, RunState
-from deadletters.models.run_reasons import ItemReason, StopReason
-from deadletters.recovery import probes, snapshot, store
-from deadletters.recovery.dispatcher import dispatch_run, end_canary
+from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RunKind, RunState
+from deadletters.models.run_reasons import StopReason
+from deadletters.recovery import gate, snapshot, store
+from deadletters.recovery.dispatcher import continue_stopping, dispatch_run, end_canary
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
@@ -179,7 +179,7 @@ def start(
     waiting = runs.count_waiting(run_id)
     _check_count(count, waiting)
     if plan.skip_warned:
-        waiting -= snapshot.skip_warned_items(run_id, ItemReason.HAS_WARNINGS)
+        waiting -= snapshot.skip_warned_items(run_id, Decision.HAS_WARNINGS)
     elif run.warned_count and not acknowledge_warnings:
         message = _("The run was not started, because its letters have warnings that you must acknowledge:")
         text = " ".join([message, *map(mask_text, run.warnings)])
@@ -216,12 +216,15 @@ def _count_to_skip(run_id: UUID, plan: Plan) -> int:
 
 @transaction.atomic
 def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Stop sending until the run is resumed. Letters in flight still complete."""
+    """Stop sending until the run is resumed, and take back the queued recoveries."""
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.RUNNING and not (run.state == RunState.READY and run.starts_at):
         raise _state_error(_("The run is not running."), "not_running")
     store.update_run(run_id, state=RunState.PAUSED)
-    _audit_and_wake(actor, run, "run_pause", {"state": RunState.PAUSED}, reason)
+    after: dict[str, Any] = {"state": RunState.PAUSED}
+    if withdrawn := store.take_back_items(run_id):
+        after["withdrawn"] = withdrawn
+    _audit_and_wake(actor, run, "run_pause", after, reason)
 
 
 @transaction.atomic
@@ -236,7 +239,9 @@ def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
         has_passed = plan is not None and not ItemCounts.load(run, plan).get_stop_reason(run, plan)
         store.update_run(run_id, pause_reason="", has_passed_canary=has_passed)
     refilled_at = Now() if run.started_at else None
-    store.update_run(run_id, state=state, rate_tokens=0, rate_refilled_at=refilled_at, failing_since=None)
+    store.update_run(
+        run_id, state=state, interrupted_at=Now(), rate_tokens=0, rate_refilled_at=refilled_at, failing_since=None
+    )
     _audit_and_wake(actor, run, "run_resume", {"state": state}, reason)
 
 
@@ -246,7 +251,7 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
 
     Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
     such canaries, and the run never passes its canary because of them. A run that waits for an error to clear sends its
-    next probe, and continues only if that succeeds. Canaries that may not return still pause the run.
+    next canary, if a letter is due. Canaries that may not return still pause the run.
 
     `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
     """
@@ -258,7 +263,7 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     if wait.kind == WaitKind.START:
         store.update_run(run_id, starts_at=Now())
     elif wait.kind == WaitKind.ERROR:
-        store.update_run(run_id, next_probe_at=Now())
+        store.update_run(run_id, next_canary_at=Now())
     elif wait.kind in (WaitKind.OBSERVATION, WaitKind.IMPORT):
         end_canary(run)
     else:
@@ -272,7 +277,8 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
 def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
     """End a run, started or not. Waiting letters are skipped, and recoveries that are still queued are withdrawn.
 
-    A run that has already ended can be stopped while it has queued messages. It keeps its state and stop reason.
+    A policy's run holds its letters. A run that has already ended can be stopped while it has queued messages. It
+    keeps its state and stop reason.
     """
     actor, run = _authorize_and_lock(user, run_id, allow_queued=True)
     cancellation = cancel_recoveries(runs.select_recovering(run))  # First, because letters are locked before items.
@@ -281,11 +287,8 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
         return cancellation
     unsent = runs.count_waiting(run_id)
     store.set_stop_reason(run_id, StopReason.BY_USER, user=actor.name)
-    if unsent <= store.SKIP_BATCH_SIZE:
-        store.skip_waiting_items(run_id)
-        store.end_run(run_id, RunState.STOPPED)
-    else:
-        store.update_run(run_id, state=RunState.RUNNING)  # The dispatcher skips the items in batches.
+    store.update_run(run_id, state=RunState.RUNNING)  # The dispatcher continues if there is more than one batch.
+    continue_stopping(RecoveryRun.objects.get(pk=run_id))
     _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent, **cancellation.as_json()}, reason)
     return cancellation
 
@@ -293,9 +296,7 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
 def describe_unconfirmed_calls(run: RecoveryRun) -> str:
     """Name the sources in which nothing would confirm the success of a run's calls, or return "" if there are none."""
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
-    letters = DeadLetter.objects.filter(
-        pk__in=calls, source_table__in=probes.find_unconfirmed_sources(run.sources or ())
-    )
+    letters = DeadLetter.objects.filter(pk__in=calls, source_table__in=gate.find_unconfirmed_sources(run))
     sources = sorted(letters.values_list("source_table", flat=True).order_by().distinct())
     return describe_sources(sources) if sources else ""
 
@@ -370,7 +371,7 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
         letters = DeadLetter.objects.filter(pk__in=waiting.values("dead_letter_id"))
         if set(with_workers).isdisjoint(run.sources or ()) and not letters.filter(is_celery_task).exists():
             raise field_error("accept_logged_errors", _("applies only to letters whose workers report logged errors"))
-    if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
+    if plan.wait_seconds and (refusal := gate.explain_refusal(run)):
         raise field_error("wait_seconds", refusal)
 
 

@@ -1,24 +1,26 @@
 """Resolve a run's scope to a fixed list of items, before anything is sent."""
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, transaction
-from django.db.models import Count, Max, OuterRef, QuerySet
-from django.db.models.functions import Now
+from django.db.models import Count, QuerySet
+from django.db.models.functions import Coalesce, Now
 from django.utils import timezone, translation
 
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.connectors import destinations
-from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models.recovery import TRIED_POSITION
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
 from deadletters.triage.letters.queries import listing
-from queues.db import execute, fetch_all
+from queues.db import execute, fetch_all, fetch_value
 
 MAX_ITEMS = 1_000_000
 TIMEOUT_SECONDS = 120
@@ -82,6 +84,27 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
        now(), 'gone'
   FROM (SELECT DISTINCT unnest(%(ids)s::uuid[]) AS id) selected
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
+"""
+
+# The index on positions starts with the state, and has those of tried items after the others.
+_LAST_POSITION_SQL = """
+SELECT coalesce(max(last.position %% %(tried)s), 0)
+  FROM unnest(%(states)s::text[]) AS s(state), unnest(ARRAY[%(tried)s, 2 * %(tried)s::bigint]) AS bound
+ CROSS JOIN LATERAL (
+       SELECT max(i.position) AS position FROM deadletters_recovery_items i
+        WHERE i.run_id = %(run)s AND i.state = s.state AND i.position < bound) last
+"""
+
+_WAIT_AGAIN_SQL = """
+UPDATE deadletters_recovery_items i
+   SET (cycle, row_version, call_id) = (
+           SELECT l.cycle, l.row_version, deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
+            WHERE l.dead_letter_id = i.dead_letter_id),
+       sends_left = (%(counts)s::jsonb ->> i.dead_letter_id::text)::integer,
+       position = CASE WHEN i.sent_at IS NULL THEN i.position
+                       ELSE deadletters_get_return_position(i.position, i.stream_id) END,
+       state = 'waiting', reason = '', reason_params = NULL, deadline_at = NULL, delayed_until = NULL, ended_at = NULL
+ WHERE i.dead_letter_id = ANY (%(letters)s::uuid[]) AND (i.run_id = %(run)s AND i.state <> 'sent') IS TRUE
 """
 
 _WARNED_ITEMS_SQL = """
@@ -149,18 +172,15 @@ def take_snapshot(run: RecoveryRun) -> None:
         )
 
 
-def add_letters(run: RecoveryRun, letter_ids: Sequence[UUID]) -> None:
-    """Append letters to a locked run. A letter that the run has skipped gets a new item; any other keeps its item."""
-    # One query for each state, because the index on positions starts with the state.
-    last = max(run.items.filter(state=state).aggregate(at=Max("position"))["at"] or 0 for state in ItemState)
-    items = run.items.filter(dead_letter_id__in=letter_ids)
-    # A letter that an operator has changed is due again, so its item takes the new version.
-    letter = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))
-    items.filter(state=ItemState.WAITING).update(cycle=letter.values("cycle"), row_version=letter.values("row_version"))
-    replaced, _ = items.filter(state=ItemState.SKIPPED).delete()
-    if new_ids := set(letter_ids) - set(items.values_list("dead_letter_id", flat=True)):
+def add_letters(run: RecoveryRun, sends_left: Mapping[UUID, int]) -> None:
+    """Make locked letters wait in a policy's locked run, with their remaining sends. A letter has one item in a run."""
+    known_ids = set(run.items.filter(dead_letter_id__in=sends_left).values_list("dead_letter_id", flat=True))
+    if new_ids := sends_left.keys() - known_ids:
+        last = fetch_value(_LAST_POSITION_SQL, {"run": run.pk, "states": ItemState.values, "tried": TRIED_POSITION})
         count, _ = _insert_items(run, Letters(ids=list(new_ids)), after=last)
-        store.update_run(run.pk, snapshot_at=Now(), snapshot_size=(run.snapshot_size or 0) + count - replaced)
+        store.update_run(run.pk, snapshot_at=Now(), snapshot_size=Coalesce("snapshot_size", 0) + count)
+    counts = json.dumps({str(letter_id): count for letter_id, count in sends_left.items()})
+    execute(_WAIT_AGAIN_SQL, {"run": run.pk, "letters": list(sends_left), "counts": counts})
 
 
 def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object) -> None:
@@ -194,7 +214,7 @@ def _save_warnings(run_id: UUID) -> None:
         RecoveryRun.objects.filter(pk=run_id).update(warnings=warnings, warned_count=letters)
 
 
-def skip_warned_items(run_id: UUID, reason: ItemReason, allowed: Sequence[str] = ()) -> int:
+def skip_warned_items(run_id: UUID, reason: ItemReason | Decision, allowed: Sequence[str] = ()) -> int:
     """Skip the waiting items of a locked run whose letters have more than notices and these. Return their number."""
     return execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
 

@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import BooleanField, Exists, F, OuterRef, QuerySet, TextField
+from django.db.models import BooleanField, DateTimeField, Exists, F, Func, OuterRef, Q, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
@@ -21,6 +21,17 @@ from queues.db import execute, fetch_all, fetch_value
 SKIP_BATCH_SIZE = 5_000
 MAX_ENDED_ITEMS = 10_000
 LOCKED_RETRY_SECONDS = 0.2
+
+IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
+    Func(
+        "dead_letter_id",
+        template="EXISTS (SELECT FROM deadletters_get_earlier_letter(%(expressions)s))",
+        output_field=BooleanField(),
+    )
+)
+"""Matches the items whose letter has no earlier one in its stream that is open or held."""
+RETURN_TIME = Func("pk", Now(), function="deadletters_get_return_time", output_field=DateTimeField())
+"""When a manual run with a gate sends a failed item again, or NULL."""
 
 _MARK_CANARIES_SQL = """
 WITH waiting AS (
@@ -41,7 +52,7 @@ UPDATE deadletters_recovery_items SET is_canary = true
 """
 
 # An outcome is unknown after a timeout, or after a refusal whose token shows that the message may have been published.
-# Within a run, such a call stays blocked until the run ends.
+# Within a run, such a call stays blocked until the run ends. A policy's run is exempt, because it may never end.
 _UNKNOWN_IN_RUN_SQL = """
 SELECT i.call_id FROM deadletters_recovery_items i
  WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL
@@ -127,7 +138,8 @@ def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
         busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
         items = items.exclude(stream_id__in=busy_streams)
     if plan.duplicates != Duplicates.CONCURRENT:
-        items = items.filter(RawSQL(_IS_CALL_FREE_SQL, [run.pk] * 2, BooleanField()))  # noqa: S611 - a constant
+        params = [None if run.is_by_policy else run.pk, run.pk]
+        items = items.filter(RawSQL(_IS_CALL_FREE_SQL, params, BooleanField()))  # noqa: S611 - a constant
     return items
 
 
@@ -142,6 +154,9 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
     """Return up to `limit` of the next sendable items, of which none has to wait for another."""
     has_lock = lock_calls()
     items = get_sendable_items(run, plan).order_by("-is_canary", "position")
+    if run.has_gate:
+        items = _select_first_in_streams(items, limit)
+    keeps_order = bool(run.patch) or run.is_automatic
     first_items: dict[UUID, UUID] = {}
     for item_id, stream_id, call_id in items.values_list("pk", "stream_id", "call_id")[:limit]:
         if call_id and plan.duplicates != Duplicates.CONCURRENT:
@@ -150,8 +165,15 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
                 break
             first_items.setdefault(call_id, item_id)
         else:
-            first_items.setdefault(stream_id if run.patch and stream_id else item_id, item_id)
+            first_items.setdefault(stream_id if keeps_order and stream_id else item_id, item_id)
     return list(first_items.values())
+
+
+def _select_first_in_streams(items: QuerySet[RecoveryItem], limit: int) -> QuerySet[RecoveryItem]:
+    # Checking only the next items usually suffices, and saves reading all that are behind them in their streams.
+    first_items = items.filter(IS_FIRST_IN_STREAM)
+    next_items = first_items.filter(pk__in=list(items.values_list("pk", flat=True)[:limit]))
+    return next_items if next_items.exists() else first_items
 
 
 def skip_unconfirmed_calls(run: RecoveryRun) -> int:
@@ -206,8 +228,13 @@ def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
 def skip_waiting_items(run_id: UUID) -> int:
     """Skip up to `SKIP_BATCH_SIZE` unsent items of a stopping run, and return their number."""
     waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("position")
-    batch = RecoveryItem.objects.filter(pk__in=waiting.values("pk")[:SKIP_BATCH_SIZE])
+    batch = RecoveryItem.objects.filter(pk__in=waiting.values("pk")[:SKIP_BATCH_SIZE], state=ItemState.WAITING)
     return batch.update(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED, ended_at=Now())
+
+
+def take_back_items(run_id: UUID) -> int:
+    """Withdraw the run's recoveries that are still queued, make their items wait again, and return their number."""
+    return len(fetch_value("SELECT deadletters_take_back_items(%s)", [run_id]))
 
 
 def time_out_items(run_id: UUID, sent_by: datetime) -> int:

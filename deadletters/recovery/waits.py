@@ -12,10 +12,11 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.common.failures.warnings import WarningCode
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
+from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunState
 from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, format_reason
-from deadletters.recovery import store
+from deadletters.recovery import gate, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import ItemCounts
@@ -40,6 +41,7 @@ class WaitKind(models.TextChoices):
     PAUSED_QUEUE = "paused_queue", _("Waiting for a paused queue: %(count)s without an outcome")
     SAME_CALL = "same_call", _("Waiting for an identical call that is being recovered outside this run")
     RATE = "rate", _("Waiting for the rate limit")
+    SCHEDULE_DISABLED = "schedule_disabled", _("The recovery schedule is disabled, so this run sends nothing")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +51,7 @@ class Wait:
     Attributes:
         until: When the wait ends at the latest, if that is known.
         count: The number of letters without an outcome. `letter_ids` are the oldest of them.
-        next_send_at: When the run sends its next probe, or an extra letter if there is still no outcome.
+        next_send_at: When the run sends its next canary, or an extra letter if there is still no outcome.
         due_at: When the first of the letters that are delayed or retrying is due.
         error: The masked error of the first letter that is retrying.
     """
@@ -66,7 +68,7 @@ class Wait:
 
     @property
     def can_end(self) -> bool:
-        return self.kind not in (WaitKind.RATE, WaitKind.SAME_CALL)
+        return self.kind not in (WaitKind.RATE, WaitKind.SAME_CALL, WaitKind.SCHEDULE_DISABLED)
 
     def describe(self) -> str:
         """Return a translated sentence, without the times."""
@@ -81,12 +83,17 @@ def get_wait(run: RecoveryRun) -> Wait | None:
     now = database_now()
     if run.state == RunState.READY:
         return _get_start_wait(run, now)
-
-    counts = ItemCounts.load(run, plan)
+    if run.is_automatic and not is_recovery_enabled():
+        return Wait(kind=WaitKind.SCHEDULE_DISABLED, since=run.started_at or now)
     if run.waiting_since:
-        return _get_probe_wait(run, plan, now, since=run.waiting_since)
+        return _get_gate_wait(run, plan, now, since=run.waiting_since)
+    return _get_window_wait(run, plan, now)
+
+
+def _get_window_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
+    counts = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
-    if counts.get_stop_reason(run, plan):
+    if not run.has_gate and counts.get_stop_reason(run, plan):
         return None
     if ends_canary and counts.waiting:
         return get_observation(run, plan)
@@ -105,11 +112,20 @@ def _get_start_wait(run: RecoveryRun, now: datetime) -> Wait | None:
     return None
 
 
-def _get_probe_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: datetime) -> Wait | None:
-    """Return the wait of a run whose error has yet to clear: for the outcome of its probe, or for the next probe."""
-    if run.last_probe and run.last_probe.state == ItemState.SENT:
-        return _get_outcome_wait(run, plan, now)
-    return Wait(kind=WaitKind.ERROR, since=since, until=run.wait_ends_at, next_send_at=run.next_probe_at)
+def _get_gate_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: datetime) -> Wait:
+    """A closed gate waits for outcomes only if it has no letter to send next."""
+    next_send_at = gate.get_next_canary_time(run, plan, now)
+    in_flight = _get_outcome_wait(run, plan, now)
+    if in_flight and not next_send_at:
+        return in_flight
+    return Wait(
+        kind=WaitKind.ERROR,
+        since=since,
+        until=run.wait_ends_at,
+        count=in_flight.count if in_flight else 0,
+        letter_ids=in_flight.letter_ids if in_flight else (),
+        next_send_at=next_send_at,
+    )
 
 
 def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
@@ -184,6 +200,6 @@ def _get_outcome_wait(run: RecoveryRun, plan: Plan, now: datetime, next_send_at:
     elif not sent.exclude(delayed_until__gt=now).exists():
         kind = WaitKind.DELAY
     else:
-        kind = WaitKind.CANARY if plan.is_in_canary(run) or run.waiting_since else WaitKind.OUTCOMES
+        kind = WaitKind.CANARY if plan.is_in_canary(run) else WaitKind.OUTCOMES
     error = next(iter(runs.get_retry_errors(retrying).values()), "")
     return Wait(kind=kind, letter_ids=letter_ids, error=error, next_send_at=next_send_at, **totals)

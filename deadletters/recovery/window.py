@@ -26,7 +26,7 @@ OVERDUE_AFTER = timedelta(seconds=30)
 COUNT_CACHE_SECONDS = 1.0
 
 _SUCCEEDED = (ItemState.RECOVERED, ItemState.REDELIVERED)
-_FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
+FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
 _NOT_FAILURES = (ItemReason.WAIT_ENDED, ItemReason.CLAIM_LOST)
 
 
@@ -39,7 +39,7 @@ class ItemCounts:
         in_flight: Sent items without an outcome, excluding the delayed ones.
         delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window. A
             canary keeps its place, and so does an item that is retrying, which may be about to fail.
-        succeeded: Recovered and redelivered items that were sent since the run's `restarted_at`, counted up to
+        succeeded: Recovered and redelivered items that were sent since the run's `opened_at`, counted up to
             `Plan.get_success_limit`.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
         lost: Items whose claim was lost. They have neither succeeded nor failed.
@@ -66,9 +66,9 @@ class ItemCounts:
         is_in_flight = Q(state=ItemState.SENT)
         if not plan.is_in_canary(run):
             is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
-        is_counted = Q(sent_at__gte=run.restarted_at) if run.restarted_at else Q()
-        is_failed = Q(state__in=_FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason__in=_NOT_FAILURES)
-        totals = items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT, *_FAILED]).aggregate(
+        is_counted = Q(sent_at__gte=run.opened_at) if run.opened_at else Q()
+        is_failed = Q(state__in=FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason__in=_NOT_FAILURES)
+        totals = items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT, *FAILED]).aggregate(
             in_flight=Count("state", filter=is_in_flight),
             delayed=Count("state", filter=Q(state=ItemState.SENT) & ~is_in_flight),
             failed=Count("state", filter=is_failed & is_counted),
@@ -88,7 +88,7 @@ class ItemCounts:
         in_flight = run.items.filter(is_in_flight).annotate(due_at=Coalesce("delayed_until", "sent_at"))
         oldest = in_flight.aggregate(at=Min("due_at"))["at"]
         if oldest and oldest <= now - OVERDUE_AFTER:
-            answered = run.items.filter(state__in=[*_SUCCEEDED, *_FAILED]).aggregate(at=Max("sent_at"))["at"]
+            answered = run.items.filter(state__in=[*_SUCCEEDED, *FAILED]).aggregate(at=Max("sent_at"))["at"]
             is_overtaken = Q(due_at__lt=min(answered or oldest, now - OVERDUE_AFTER))
             row = in_flight.aggregate(
                 overtaken=Count("pk", filter=is_overtaken), at=Min("due_at", filter=~is_overtaken)
@@ -120,7 +120,7 @@ class ItemCounts:
         last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
         at_limit = lost.order_by("-ended_at").values("ended_at")[plan.stop_failures - 1 : plan.stop_failures]
         since = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=at_limit).aggregate(at=Max("ended_at"))["at"]
-        return bool(since) and not run.items.filter(state__in=[*_SUCCEEDED, *_FAILED], ended_at__gt=since).exists()
+        return bool(since) and not run.items.filter(state__in=[*_SUCCEEDED, *FAILED], ended_at__gt=since).exists()
 
     def is_current(self, run: RecoveryRun) -> bool:
         return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from uuid import UUID
 
 from deadletters.base.display import visits
-from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED, Decision
-from deadletters.models import Disposition, FailureGroup
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED
+from deadletters.models import Decision, Disposition, FailureGroup
 from deadletters.triage.groups.queries import counts, lookup, sources
 from deadletters.triage.groups.queries.waits import GroupWait, count_waits
 from queues.db import fetch_all

@@ -11,7 +11,7 @@ from deadletters.base.filters.selection import get_scope_fingerprint
 from deadletters.base.labels import MAX_NAME
 from deadletters.common.text import escape_controls, truncate
 from deadletters.models import FailureGroup, ItemState, RecoveryRun
-from deadletters.recovery import probes, progress
+from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import masked, shorten
 from deadletters.triage.letters.descriptions import group_title
@@ -75,13 +75,12 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     title = masked(describe_scope(run))
     if group:
         quoted = f"“{shorten(group_title(group), MAX_GROUP_TITLE)}”"
-        if run.scope == {"filter": {"group": str(run.group_id)}}:
+        if run.is_by_policy:
+            title = f"{title}: {quoted}"
+        elif run.scope == {"filter": {"group": str(run.group_id)}}:
             title = _("Group %(title)s") % {"title": quoted}
         elif run.group_id:
             title = title.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
         elif fingerprint := get_scope_fingerprint(run.scope):
             title = title.replace(fingerprint, f"{fingerprint}, {quoted}")
     return escape_controls(truncate(title, MAX_NAME))
-
-
-register.filter("is_probing_disabled", probes.is_suspended)

@@ -27,7 +27,6 @@ DEFAULT = {
 ON_REQUEST = {
     "idle_recycled": "tests.bench.incidents.idle_recycled",
     "busy_alert_recycled": "tests.bench.incidents.busy_alert_recycled",
-    "bad_letters": "tests.bench.incidents.bad_letters",
     "appends": "tests.bench.perspectives.appends",
     "catch_up": "tests.bench.perspectives.catch_up",
     "celery_preview": "tests.bench.previews.celery_preview",
@@ -57,6 +56,7 @@ ON_REQUEST = {
     "pages": "tests.bench.pages.pages",
     "payload_search": "tests.bench.pages.payload_search",
     "retention": "tests.bench.retention.retention",
+    "scheduler_scan": "tests.bench.scheduler_scan.scheduler_scan",
     "subject_backfill": "tests.bench.subject_rules.subject_backfill",
     "subject_rule": "tests.bench.subject_rules.subject_rule",
 }

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import timedelta
 from functools import partial
 
 from celery import current_app
@@ -11,19 +10,18 @@ from django.core.management import call_command
 from django.db import transaction
 from django.db.models import Sum
 
-from deadletters.models import AlertKind, AlertRule, DeadLetter, ItemState, RecoveryRun, RecoveryStatus
+from deadletters.models import AlertKind, AlertRule, DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.reports.health import Health
 from queues import NewMessage, send, send_many
 from queues.conf import conf
-from queues.core.outcomes import Cause
 from tests.bench import tasks, work
-from tests.bench.harness import Bench, Sample, timed
+from tests.bench.harness import Bench, Sample
 from tests.bench.inbox import wait_until_ready
 from tests.bench.statements import count_statements
 from tests.bench.workers import CELERY, Workers, celery_worker
 from tests.support.notifications import receive_webhooks
 from tests.support.rows import move_with_sql
-from tests.support.waiting import create_waiting_policy, pass_time
+from tests.support.waiting import create_policy
 
 PROCESSES = 2
 ALERT_INTERVAL_SECONDS = 30
@@ -148,12 +146,12 @@ def shared_worker(bench: Bench) -> None:
 
 
 def outage(bench: Bench) -> None:
-    """A dependency of 250 messages and 250 Celery tasks is down for three minutes. Policies wait for it."""
+    """A dependency of 250 messages and 250 Celery tasks is down for three minutes. Policies recover them."""
     count, seconds = bench.size(250), 180
     queues = ",".join(["celery", *conf().get_celery_queues()])
     with run_deployment("-Q", queues, DEADLETTERS_CAPTURE_CELERY="on") as workers:
-        create_waiting_policy(message_type="bench.*")
-        create_waiting_policy(message_type="bench.*", source="celery", cause=Cause.IMPORTED)
+        create_policy(message_type="bench.*")
+        create_policy(message_type="bench.*", source="celery")
         work.get_outage_path().touch()
         for number in range(count):
             send("bench.call_dependency", work.build_payload(number, mark=True))
@@ -167,43 +165,7 @@ def outage(bench: Bench) -> None:
 
     if sorted(mark.number for mark in work.read_marks()) != list(range(2 * count)):
         raise AssertionError("A message was lost or repeated.")
-    probes = RecoveryRun.objects.values("group_id").annotate(count=Sum("probe_count")).values_list("count", flat=True)
+    canaries = RecoveryRun.objects.values("group_id").annotate(count=Sum("canary_count"))
     bench.report("letters", "letters", [Sample(DeadLetter.objects.count())])
-    bench.check("until all are recovered", delay, at_most=120, unit="s")
-    bench.check("most probes of a group", max(probes), at_most=15, unit="probes")
-
-
-def bad_letters(bench: Bench) -> None:
-    """Five letters fail once, behind 40 that can never succeed, both in the inbox and as Celery tasks."""
-    for name, age in (("in a new wait", timedelta()), ("after hours of backoff", timedelta(hours=3))):
-        bench.check(name, measure_good_letters(age), at_most=120, unit="s")
-
-
-def measure_good_letters(age: timedelta) -> float:
-    """Return the seconds until the good letters are recovered. They fail just after a scan, which is the worst case."""
-    queues = ",".join(["celery", *conf().get_celery_queues()])
-    with run_deployment("-Q", queues, DEADLETTERS_CAPTURE_CELERY="on") as workers:
-
-        def fail(numbers: range, *, is_bad: bool) -> None:
-            for number in numbers:
-                payload = work.build_payload(number, mark=True) | {"is_bad": is_bad}
-                send("bench.call_dependency", payload)
-                tasks.call_dependency.apply_async([payload], queue="celery")
-            workers.wait_until(lambda: DeadLetter.objects.count() == 2 * numbers.stop, interval=0.2)
-
-        def wait_for_probe(number: int) -> None:
-            runs = RecoveryRun.objects.filter(probe_count__gte=number).exclude(items__state=ItemState.SENT)
-            workers.wait_until(lambda: runs.count() == 2, timeout=240, interval=0.2)
-
-        create_waiting_policy(message_type="bench.*", max_recoveries=3)
-        create_waiting_policy(message_type="bench.*", max_recoveries=3, source="celery", cause=Cause.IMPORTED)
-        fail(range(40), is_bad=True)
-        wait_for_probe(1)
-        if age:
-            pass_time(age)
-            wait_for_probe(2)
-        work.get_outage_path().touch()
-        fail(range(40, 45), is_bad=False)
-        work.get_outage_path().unlink()
-        recovered = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED)
-        return timed(lambda: workers.wait_until(lambda: recovered.count() == 10, timeout=900, interval=0.5))
+    bench.check("until all are recovered", delay, at_most=300, unit="s")
+    bench.check("most canaries of a group", max(row["count"] for row in canaries), at_most=8, unit="sends")

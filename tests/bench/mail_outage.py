@@ -5,8 +5,7 @@ from functools import partial
 
 from django.db.models import Sum
 
-from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
-from queues.core.outcomes import Cause
+from deadletters.models import DeadLetter, PolicyMode, RecoveryRun, RecoveryStatus
 from tests.bench import tasks
 from tests.bench.capture import Service
 from tests.bench.harness import Bench, Sample
@@ -14,24 +13,23 @@ from tests.bench.incidents import run_deployment
 from tests.bench.workers import Workers
 from tests.support.launcher import get_free_port, get_web_command, is_healthy
 from tests.support.notifications import receive_mail
-from tests.support.waiting import create_waiting_policy
+from tests.support.waiting import create_policy
 
 TIMEOUT_SECONDS = 900
 
 
 def mail_outage(bench: Bench) -> None:
-    """1,000 tasks log an error as the outage starts. That is the worst case: later ones would speed up the probes."""
+    """1,000 tasks log an error as the outage starts. A policy has the default limit and delay."""
     count, web_port, mail_port = bench.size(1_000), get_free_port(), get_free_port()
     unrecovered = DeadLetter.objects.exclude(recovery_status=RecoveryStatus.RECOVERED)
     with run_deployment(), Workers(get_web_command(web_port)) as web:
         service = Service(f"http://127.0.0.1:{web_port}/")
         web.wait_until(partial(is_healthy, service.url))
-        create_waiting_policy(
+        create_policy(
             source="bench",
             message_type=tasks.send_receipt.name,
-            cause=Cause.IMPORTED,
             error_class="ConnectionRefusedError",
-            is_safe_to_repeat=True,
+            mode=PolicyMode.REPEAT,
         )
         with service.create_worker(captures=True) as workers:
             wait_until = partial(workers.wait_until, timeout=TIMEOUT_SECONDS, interval=0.5)
@@ -53,4 +51,4 @@ def mail_outage(bench: Bench) -> None:
                 bench.check("until all are recovered", time.monotonic() - ended_at, at_most=300, unit="s")
 
     bench.check("duplicates", len(mails) - count, at_most=0, unit="mails")
-    bench.report("probes", "probes", [Sample(RecoveryRun.objects.aggregate(count=Sum("probe_count"))["count"])])
+    bench.report("canaries", "sends", [Sample(RecoveryRun.objects.aggregate(count=Sum("canary_count"))["count"])])

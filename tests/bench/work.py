@@ -83,6 +83,6 @@ def get_outage_path() -> Path:
 
 
 def call_dependency(payload: Payload) -> None:
-    if get_outage_path().exists() or payload.get("is_bad"):
+    if get_outage_path().exists():
         raise ConnectionError("The dependency answered 503 Service Unavailable.")
     noop(payload)

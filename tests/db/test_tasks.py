@@ -24,6 +24,7 @@ from deadletters.models import (
     GroupDelta,
     GroupHour,
     PolicyUpdateJob,
+    RecoveryItem,
     RecoveryPolicy,
     RecoveryRun,
 )
@@ -165,7 +166,7 @@ def test_duplicate_task_recovers_each_letter_once():
     tasks.recover_due()
 
     (run,) = RecoveryRun.objects.all()
-    assert run.scope == {"letters": [str(letter.pk)]}
+    assert run.items.get().dead_letter_id == letter.pk
 
 
 def test_backlog_of_due_letters_continues_without_waiting_for_the_schedule(monkeypatch, configure):
@@ -176,7 +177,7 @@ def test_backlog_of_due_letters_continues_without_waiting_for_the_schedule(monke
     for _ in letters:
         tick()
 
-    assert RecoveryRun.objects.count() == len(letters)
+    assert RecoveryItem.objects.count() == len(letters)
 
 
 def edit_schedule(**values):
@@ -184,14 +185,14 @@ def edit_schedule(**values):
 
 
 def is_recovered_after(**age):
-    """Return whether any path starts a run for a due letter, if the last scan had this age."""
+    """Return whether any path adds a due letter to a run, if the last scan had this age."""
     create_due_letter()
-    runs = RecoveryRun.objects.count()
+    items = RecoveryItem.objects.count()
     DueWork.objects.update(due_at=None, started_at=timezone.now() - timedelta(**age))
     app.tasks["deadletters.recover_due"]()
     tick()
     periodic.run_due(["recovery"], beside_handlers=True)
-    return RecoveryRun.objects.count() > runs
+    return RecoveryItem.objects.count() > items
 
 
 def test_edited_interval_governs_recovery():

@@ -119,6 +119,17 @@ def revoke_request(_page, _letter):
     return url, {"token_id": SourceToken.objects.get().pk}
 
 
+def policy_add_request(page, letter):
+    url = get_url("policy_add")
+    data = get_form_data(page.get(url)) | {"source": letter.source_table, "message_type": letter.message_type}
+    return url, get_form_data(page.post(url, data))
+
+
+def policy_edit_request(page, _letter):
+    url = get_url("policy_edit")
+    return url, get_form_data(page.get(url)) | {"name": "night shift"}
+
+
 REQUEST_BUILDERS = {
     "letter_recover": letter_request("letter_recover"),
     "letter_add_note": letter_request("letter_add_note", text="called the bank"),
@@ -148,6 +159,10 @@ REQUEST_BUILDERS = {
     "run_destination": run_request("run_destination"),
     "run_patch": run_request("run_patch", patch='[{"op": "remove", "path": "/a"}]', step="save"),
     "run_action": run_pause_request,
+    "policy_add": policy_add_request,
+    "policy_edit": policy_edit_request,
+    "policy_move": lambda _page, _letter: (get_url("policy_move"), {"direction": "up"}),
+    "policy_delete": lambda _page, _letter: (get_url("policy_delete"), {}),
     "pause_create": lambda _page, _letter: ("/queues/pause", {"scope": "inbox", "reason": "deploying"}),
     "pause_delete": message_request("pause_delete"),
     "stream_unblock": stream_request,

@@ -16,7 +16,6 @@ AMPLE_SECONDS = 600
 """A budget that no test uses up, because the test would time out first."""
 
 _BUDGETS = (
-    "deadletters.admin.policy_terms.COUNT_SECONDS",
     "deadletters.alerts.episodes.CHECK_SECONDS",
     "deadletters.client.sending.reporter.SEND_SECONDS",
     "deadletters.client.sending.unsent.READ_SECONDS",

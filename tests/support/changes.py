@@ -23,6 +23,7 @@ TABLES = (
     "deadletters_remote_sources",
     "deadletters_source_tokens",
     "deadletters_subject_rules",
+    "deadletters_recovery_policies",
 )
 CHECKSUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 

@@ -4,8 +4,9 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from deadletters.lifecycle.rules import HOLD_REASONS, TRANSITIONS, WARNING_RULES, Decision, WarningRule
-from deadletters.models import RecoveryStatus
+from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
+from deadletters.lifecycle.rules import HOLD_REASONS, ITEM_TRANSITIONS, TRANSITIONS, WARNING_RULES, WarningRule
+from deadletters.models import Decision, RecoveryPolicy, RecoveryStatus
 
 PAGE = Path(__file__).parents[2] / "docs/reference/lifecycle.md"
 
@@ -45,6 +46,29 @@ def render_waits(decisions: Iterable[Decision]) -> str:
     return render_table(["Code", "Reason", "Way out"], ((f"`{each}`", each.reason, each.way_out) for each in decisions))
 
 
+def render_items() -> str:
+    rows = (
+        (
+            ", ".join(f"`{state}`" for state in row.from_states if state != row.to_state),
+            f"`{row.to_state}`",
+            row.description,
+        )
+        for row in ITEM_TRANSITIONS
+    )
+    return render_table(["From", "To", "When"], rows)
+
+
+def describe_policy(policy: RecoveryPolicy) -> list[object]:
+    selectors = [policy.get_cause_display(), policy.get_failure_reason_display() or "any"]
+    if not policy.is_automatic:
+        return [*selectors, policy.get_mode_display(), ""]
+    return [
+        *selectors,
+        policy.max_recoveries,
+        f"{policy.first_delay_seconds // 60} min" if policy.max_recoveries else "",
+    ]
+
+
 def render_page() -> str:
     """Return the page, with current content between each pair of its markers."""
     holds = [Decision.HELD, Decision.GROUP_HELD, *HOLD_REASONS]
@@ -59,6 +83,11 @@ def render_page() -> str:
     parts = {
         "diagram": draw_transitions(),
         "transitions": render_table(["Event", "From", "To", "When"], transitions),
+        "items": render_items(),
+        "policies": render_table(
+            ["Cause", "Reason", "Limit", "First delay"],
+            (describe_policy(RecoveryPolicy(**values)) for values in DEFAULT_POLICIES),
+        ),
         "holds": render_waits(holds),
         "waits": render_waits(each for each in Decision if each.reason and each not in holds),
         "warnings": render_table(["Code", "Class", "Meaning", "Ends with"], warnings),

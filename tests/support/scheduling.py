@@ -7,6 +7,7 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter, RecoveryRun, RunKind
 from deadletters.recovery import scheduler
+from deadletters.triage.groups import rollup
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
 
@@ -17,6 +18,7 @@ def create_grouped_letter(**fields: Any) -> DeadLetter:
     """Create a letter whose fingerprint is final, so that its policy does not wait for refingerprinting."""
     letter = create_letter(**fields)
     DeadLetter.objects.filter(pk=letter.pk).update(fingerprint_checked_at=timezone.now())
+    rollup.roll_up()
     return refreshed(letter)
 
 
@@ -35,7 +37,9 @@ def scan() -> int:
 def scheduled_letter_ids() -> list[set[Any]]:
     """Return the letter ids of each scheduled run, oldest run first."""
     runs = RecoveryRun.objects.filter(kind=RunKind.SCHEDULE).order_by("created_at", "run_id")
-    return [set(run.scope["letters"]) for run in runs]
+    return [
+        set(run.scope.get("letters") or map(str, run.items.values_list("dead_letter_id", flat=True))) for run in runs
+    ]
 
 
 def id_set(*letters: DeadLetter) -> set[str]:

@@ -7,7 +7,7 @@ from django.db import connection
 from django.urls import URLPattern, reverse
 
 from deadletters import urls
-from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RemoteSource, SavedView
+from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, RecoveryRun, RemoteSource, SavedView
 from deadletters.triage.groups import rollup
 from queues.core.payloads import EncodedPayload
 from queues.models import InboxMessage, SourcePause
@@ -60,6 +60,13 @@ def run() -> RecoveryRun:
     return RecoveryRun.objects.first() or create_run([letter()], reason=SECRET)
 
 
+def policy() -> RecoveryPolicy:
+    """Return the lower of two manual policies, which can therefore move up."""
+    values = {"source": "wh_inbox", "mode": "manual"}
+    RecoveryPolicy.objects.get_or_create(message_type="by.Hand", defaults={**values, "name": "day"})
+    return RecoveryPolicy.objects.get_or_create(message_type="shop", defaults={**values, "name": "night"})[0]
+
+
 def version() -> int:
     """Return a payload version of the sample letter, editing the letter first if necessary."""
     sample = letter()
@@ -100,6 +107,7 @@ PARAM_FACTORIES: dict[str, Callable[[], Any]] = {
     "source_name": lambda: RemoteSource.objects.get_or_create(name="billing")[0].name,
     "message_id": message_id,
     "pause_id": lambda: pause().pk,
+    "policy_id": lambda: policy().pk,
     "extension": lambda: "csv",
     "view_id": lambda: view().pk,
 }

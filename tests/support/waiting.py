@@ -1,15 +1,14 @@
-"""Helpers that drive runs that wait for their canary, with a clock that moves only when a test says so."""
+"""Helpers that drive automatic recovery, with a clock that moves only when a test says so."""
 
 from datetime import timedelta
 from typing import Any
 
-from django.db.models import F
+from django.db.models import DateTimeField, F, JSONField
+from django.db.models.expressions import RawSQL
 
-from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun
+from deadletters.models import DeadLetter, Occurrence, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryToken
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
-from deadletters.triage.groups.refingerprint import update_groups
-from queues.core.outcomes import Cause
 from queues.core.sources import INBOX, SOURCES
 from queues.store.controls import database_now
 from tests.support.budgets import AMPLE_SECONDS
@@ -17,18 +16,23 @@ from tests.support.draining import drain
 from tests.support.scheduling import scan
 
 WAITING_PLAN = Plan(wait_seconds=24 * 3600)
+MINUTE = timedelta(minutes=1)
 
-_TIMES = {
-    RecoveryRun: ("started_at", "restarted_at", "wait_ends_at", "waiting_since", "next_probe_at", "cleared_at"),
-    RecoveryItem: ("created_at", "sent_at", "deadline_at", "delayed_until", "ended_at"),
-    DeadLetter: ("next_recovery_at", "last_recovery_at", "decided_at"),
-}
+_ORIGIN_SQL = """
+CASE WHEN origin ? 'imported_at'
+     THEN origin || jsonb_build_object('imported_at', (origin ->> 'imported_at')::timestamptz - %s) ELSE origin END
+"""
 
 
 def pass_time(duration: timedelta) -> None:
-    """Move the times of runs and their letters into the past."""
-    for model, fields in _TIMES.items():
-        model.objects.update(**{name: F(name) - duration for name in fields})
+    """Move the times of runs and letters into the past."""
+    for model in (RecoveryRun, RecoveryItem, RecoveryToken, Occurrence, DeadLetter):
+        values: dict[str, Any] = {
+            field.name: F(field.name) - duration for field in model._meta.fields if isinstance(field, DateTimeField)
+        }
+        if model is DeadLetter:
+            values["origin"] = RawSQL(_ORIGIN_SQL, [duration], JSONField())
+        model.objects.update(**values)
 
 
 def settle() -> None:
@@ -38,23 +42,24 @@ def settle() -> None:
         dispatch_runs(AMPLE_SECONDS)
 
 
-def skip_to_next_probe(run: RecoveryRun) -> timedelta:
-    """Let the time until a run's next probe pass, settle, and refresh the run. Return that time."""
+def skip_to_next_canary(run: RecoveryRun) -> timedelta:
+    """Let the time until a run's next canary pass, settle, and refresh the run. Return that time."""
     run.refresh_from_db()
-    duration = max(run.next_probe_at - database_now(), timedelta())
+    duration = max(run.next_canary_at - database_now(), timedelta()) if run.next_canary_at else timedelta()
     pass_time(duration)
     settle()
     run.refresh_from_db()
     return duration
 
 
-def create_waiting_policy(**fields: Any) -> RecoveryPolicy:
-    defaults = {"source": INBOX, "message_type": "test.*", "cause": Cause.ATTEMPTS_EXHAUSTED, "max_recoveries": 1}
-    return RecoveryPolicy.objects.create(name="outages", waits_for_canary=True, **(defaults | fields))
+def create_policy(**fields: Any) -> RecoveryPolicy:
+    """Create an automatic policy for the inbox's test messages, with the default limit and delay."""
+    return RecoveryPolicy.objects.create(**({"name": "outages", "source": INBOX, "message_type": "test.*"} | fields))
 
 
-def run_schedule() -> None:
-    """Group the new letters, run the recovery schedule once, and settle."""
-    update_groups()
+def run_schedule(after: timedelta = timedelta()) -> None:
+    """Let some time pass, run the recovery schedule once, and settle."""
+    if after:
+        pass_time(after)
     scan()
     settle()

@@ -22,6 +22,7 @@ from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import (
     ConnectorState,
+    PolicyMode,
     Reception,
     RecoveryPolicy,
     RemoteSource,
@@ -119,12 +120,10 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     TaskCount.objects.filter(source=name).delete()
     TaskDelivery.objects.filter(source=name).delete()
     ConnectorState.objects.filter(name=name, imported_count=0).delete()
-    for policy in RecoveryPolicy.objects.select_for_update().filter(source=name, is_automatic=True).order_by("pk"):
-        before = {"id": policy.pk, "name": policy.name, "source": name, "is_automatic": True}
-        before |= {"message_type": policy.message_type, "is_safe_to_repeat": policy.is_safe_to_repeat}
-        changes = {"is_automatic": False, "is_safe_to_repeat": False}
-        RecoveryPolicy.objects.filter(pk=policy.pk).update(**changes)
-        log.record(actor=actor, action="policy_changed", before=before, after={**before, **changes})
+    policies = RecoveryPolicy.objects.filter(source=name).exclude(mode=PolicyMode.MANUAL)
+    for before in policies.select_for_update().values("id", "name", "source", "message_type", "mode"):
+        RecoveryPolicy.objects.filter(pk=before["id"]).update(mode=PolicyMode.MANUAL)
+        log.record(actor=actor, action="policy_changed", before=before, after={**before, "mode": PolicyMode.MANUAL})
     log.record(actor=actor, action="source_remove", before={"source": name}, reason=reason)
 
 

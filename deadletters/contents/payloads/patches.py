@@ -44,7 +44,7 @@ _REQUIRED_MEMBERS = {
 class PatchMismatch(Exception):
     """The patch cannot be applied to a payload. `params` fill the label of `reason`, and contain no payload data."""
 
-    def __init__(self, reason: ItemReason, **params: object) -> None:
+    def __init__(self, reason: str, **params: object) -> None:
         super().__init__(reason)
         self.reason = reason
         self.params = params

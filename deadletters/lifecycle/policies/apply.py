@@ -19,6 +19,7 @@ from deadletters.lifecycle.policies.queries import PolicyScope
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
 from deadletters.models import DeadLetter, PolicyUpdateJob
+from queues.db import execute, fetch_value
 
 BATCH_ROWS = 1_000
 """Letters per transaction."""
@@ -27,34 +28,63 @@ NEW_LETTER_WINDOW = timedelta(minutes=15)
 MAX_HELD_GROUPS = 1_000
 
 
-def enqueue_policy_update(scope: PolicyScope) -> None:
-    """Create a job for a policy's open letters. Call this in the transaction that changes the policy."""
-    PolicyUpdateJob.objects.create(**scope._asdict())
+def lock_policies() -> None:
+    """Wait for automatic sends and other changes of policies, and keep them off until the transaction ends."""
+    execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.policies'))")
+
+
+def try_share_policies() -> bool:
+    """Keep the policies and the schedule as they are, until the transaction ends. Return False if they are changing."""
+    return bool(fetch_value("SELECT pg_try_advisory_xact_lock_shared(hashtext('deadletters.policies'))"))
+
+
+def enqueue_policy_update(*scopes: PolicyScope) -> Cancellation:
+    """Create jobs for the open letters of changed policies. Call this in the transaction that has saved the change.
+
+    Returns:
+        The recoveries that the change has taken back.
+    """
+    lock_policies()
+    PolicyUpdateJob.objects.bulk_create(PolicyUpdateJob(**scope._asdict()) for scope in scopes)
     wakeups.wake_scheduler()
+    return cancel_unwanted_recoveries()
 
 
 def enqueue_group_update(group_id: UUID) -> Cancellation:
     """Create a job for a group's letters and run its first batch. Call this in the transaction of the change.
 
     Returns:
-        The recoveries that the group's hold has cancelled at once. The job cancels any others.
+        The recoveries that the group's hold, mute or fix has cancelled at once. The scheduler cancels any others.
     """
-    cancellation = _cancel_held_recoveries(group_id)
+    cancellation = _cancel_held_recoveries(group_id) | cancel_unwanted_recoveries()
     _process_batch(PolicyUpdateJob.objects.create(group_id=group_id))
     wakeups.wake_scheduler()
     return cancellation
 
 
+@transaction.atomic
+def cancel_unwanted_recoveries(*, is_schedule_enabled: bool = True) -> Cancellation:
+    """Take back the recoveries that automation has queued and would no longer send. Skips locked letters."""
+    cancellation = Cancellation()
+    for _ in range(2):  # The second pass takes those that would now overtake a withdrawn letter of their stream.
+        letter_ids = fetch_value("SELECT deadletters_find_unwanted(%s)", [is_schedule_enabled])
+        if not letter_ids:
+            break
+        cancellation |= cancel_recoveries(DeadLetter.objects.filter(pk__in=letter_ids), skip_locked=True)
+    return cancellation
+
+
 def process_updates(*, seconds: float) -> bool:
-    """Hold new letters in held groups, then work on the pending jobs. Return True if `seconds` passed first."""
+    """Catch up with what a change has missed, then work on the pending jobs. Return True if `seconds` passed first."""
     deadline = time.monotonic() + seconds
+    cancel_unwanted_recoveries()
     while _apply_to_unlocked(
         queries.find_new_in_held_groups(within=NEW_LETTER_WINDOW, max_groups=MAX_HELD_GROUPS, limit=BATCH_ROWS)
     ):
         if time.monotonic() >= deadline:
             return True
 
-    # Group jobs come first, because a hold is more urgent than a new cooldown.
+    # Group jobs come first, because a hold is more urgent than a new delay.
     jobs = PolicyUpdateJob.objects.select_for_update(skip_locked=True).order_by(
         F("group_id").asc(nulls_last=True), "id"
     )

@@ -1,4 +1,4 @@
-"""Call the rules of automatic recovery, which are in `policies.sql`."""
+"""Call the rules of automatic recovery, which are in `decide.sql`."""
 
 import json
 from collections.abc import Iterable, Sequence
@@ -8,10 +8,13 @@ from uuid import UUID
 
 from django.forms.models import model_to_dict
 
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, RecoveryPolicy
+from deadletters.lifecycle.schedule import is_recovery_enabled
+from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy
+from deadletters.models.groups import UNTIL_UNMUTED
 from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
+
+_AT_GATE = (Decision.DUE, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
 
 
 class LetterDecision(NamedTuple):
@@ -19,18 +22,34 @@ class LetterDecision(NamedTuple):
 
     Attributes:
         waits_until: When the wait ends by itself, if that is known.
+        run_id: The run that will send the letter, if there is one yet.
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
         policy_id: The policy that applies, even if it is manual, or None.
-        max_recoveries: The limit of the letter's policy, or None if it has no automatic policy.
-        is_exhausted: The letter has reached that limit.
+        max_recoveries: The letter's limit, or None if automation does not send it. `sends_left` is what remains.
     """
 
+    letter_id: UUID
     decision: Decision
+    kind: DecisionKind
     waits_until: datetime | None
+    run_id: UUID | None
     next_recovery_at: datetime | None
     policy_id: int | None
+    policy_name: str | None
     max_recoveries: int | None
-    is_exhausted: bool
+    sends_left: int | None
+
+    @property
+    def needs_person(self) -> bool:
+        return self.kind is DecisionKind.NEEDS_PERSON
+
+    @property
+    def is_automatic(self) -> bool:
+        return self.kind is DecisionKind.AUTOMATIC
+
+    def is_due(self, now: datetime) -> bool:
+        """Return True if the letter's delay has passed, and it has yet to join the run of its group."""
+        return self.decision in _AT_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
 
 
 class FailureKind(NamedTuple):
@@ -45,15 +64,15 @@ class FailureKind(NamedTuple):
     error_code: str | None = ""
 
 
-def choose_policies(kinds: Iterable[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[RecoveryPolicy]:
-    """Return those of the policies that apply to at least one of the failures. One of them may lack an ID."""
+def choose_policies(kinds: Sequence[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
+    """Return the ID of each failure's policy, or None. The policies need IDs and positions, but need not be saved."""
     sql = """
-        SELECT p.policy_id FROM jsonb_populate_recordset(NULL::wh_dead_letters, %s) l, deadletters_get_policy(l, %s) p
-         WHERE NOT p.awaits_error
+        SELECT p.policy_id
+          FROM jsonb_array_elements(%s) WITH ORDINALITY AS kind(fields, number),
+               jsonb_populate_record(NULL::wh_dead_letters, kind.fields) l, deadletters_get_policy(l, %s) p
+         ORDER BY kind.number
     """
-    rows = fetch_all(sql, [json.dumps([kind._asdict() for kind in kinds]), _serialize(policies)])
-    chosen_ids = {row.policy_id for row in rows}
-    return [policy for policy in policies if policy.pk in chosen_ids]
+    return [row.policy_id for row in fetch_all(sql, [json.dumps([k._asdict() for k in kinds]), _serialize(policies)])]
 
 
 def decide(
@@ -63,26 +82,33 @@ def decide(
 
     Args:
         ids: The letters.
-        now: The time at which mutes and cooldowns are checked.
-        reschedule: Compute the end of each cooldown again, instead of trusting `next_recovery_at`.
-        policies: Policies, which need not be saved, to use instead of the stored ones.
+        now: The time at which mutes and delays are checked.
+        reschedule: Compute the end of each delay again, instead of trusting `next_recovery_at`.
+        policies: Policies, which need not be saved, to use instead of the stored ones. The schedule then counts as
+            enabled.
+    """
+    if not ids:
+        return {}
+    sql = """
+        SELECT d.*, (SELECT name FROM deadletters_recovery_policies WHERE id = d.policy_id) AS policy_name
+          FROM deadletters_decide(%s::uuid[], %s, %s, %s, %s) d
     """
     policies_json = None if policies is None else _serialize(policies)
-    rows = fetch_all(
-        "SELECT dead_letter_id, decision, waits_until, next_recovery_at, policy_id, max_recoveries, is_exhausted"
-        " FROM deadletters_decide(%s::uuid[], %s, %s, %s)",
-        [uuid_array(ids), now, reschedule, policies_json],
-    )
+    is_enabled = policies is not None or is_recovery_enabled()
     return {
         row.dead_letter_id: LetterDecision(
+            letter_id=row.dead_letter_id,
             decision=Decision(row.decision),
-            waits_until=row.waits_until,
+            kind=DecisionKind(row.kind),
+            waits_until=row.waits_until if row.waits_until and row.waits_until < UNTIL_UNMUTED else None,
+            run_id=row.run_id,
             next_recovery_at=row.next_recovery_at,
             policy_id=row.policy_id,
+            policy_name=row.policy_name,
             max_recoveries=row.max_recoveries,
-            is_exhausted=row.is_exhausted,
+            sends_left=row.sends_left,
         )
-        for row in rows
+        for row in fetch_all(sql, [uuid_array(ids), now, reschedule, policies_json, is_enabled])
     }
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from deadletters.models import ExhaustedAction
+from deadletters.models import PolicyMode
 from queues.core.outcomes import Cause, FailureReason
 
 _MANUAL = (
@@ -13,37 +13,40 @@ _MANUAL = (
     ("too many delays", Cause.DELAY_CAP),
     ("worker lost", Cause.WORKER_LOST),  # A message that crashed one worker would crash the next.
     ("dead-lettered manually", Cause.OPERATOR),
+    # Configuring a connector must not resend another system's messages unless someone asks for that.
+    ("imported", Cause.IMPORTED),
 )
 
 _ATTEMPTS_EXHAUSTED = (
-    # name, failure reason, recoveries, cooldown in minutes, exhausted action
-    ("throttled", FailureReason.THROTTLED, 3, 30, ExhaustedAction.GIVE_UP),
-    ("transport failed", FailureReason.TRANSPORT_EXCEPTION, 3, 60, ExhaustedAction.GIVE_UP),
-    ("transport not ready", FailureReason.TRANSPORT_NOT_READY, 3, 30, ExhaustedAction.GIVE_UP),
-    ("lease expired", FailureReason.LEASE_EXPIRED, 5, 0, ExhaustedAction.GIVE_UP),
-    ("attempts exhausted", FailureReason.MAX_ATTEMPTS_EXCEEDED, 1, 6 * 60, ExhaustedAction.HOLD),
-    ("event not stored", FailureReason.EVENT_STORAGE_FAILURE, 0, 0, ExhaustedAction.HOLD),
-    ("validation error", FailureReason.VALIDATION_ERROR, 0, 0, ExhaustedAction.HOLD),
-    ("serialization error", FailureReason.SERIALIZATION_ERROR, 0, 0, ExhaustedAction.HOLD),
-    ("dead-lettered by the broker", FailureReason.BROKER_DEAD_LETTER, 3, 60, ExhaustedAction.HOLD),
-    ("redelivery loop", FailureReason.POISON_REDELIVERY_LOOP, 0, 0, ExhaustedAction.HOLD),
-    ("any other reason", None, 1, 60, ExhaustedAction.HOLD),
+    # name, failure reason, limit, first delay in minutes
+    ("throttled", FailureReason.THROTTLED, 3, 30),
+    ("transport failed", FailureReason.TRANSPORT_EXCEPTION, 3, 60),
+    ("transport not ready", FailureReason.TRANSPORT_NOT_READY, 3, 30),
+    ("lease expired", FailureReason.LEASE_EXPIRED, 5, 0),
+    ("attempts exhausted", FailureReason.MAX_ATTEMPTS_EXCEEDED, 1, 6 * 60),
+    ("event not stored", FailureReason.EVENT_STORAGE_FAILURE, 0, 0),
+    ("validation error", FailureReason.VALIDATION_ERROR, 0, 0),
+    ("serialization error", FailureReason.SERIALIZATION_ERROR, 0, 0),
+    ("dead-lettered by the broker", FailureReason.BROKER_DEAD_LETTER, 3, 60),
+    ("redelivery loop", FailureReason.POISON_REDELIVERY_LOOP, 0, 0),
+    ("any other reason", None, 1, 60),
 )
 
-DEFAULT_POLICIES: Sequence[Mapping[str, Any]] = (
-    *({"name": name, "cause": cause, "is_automatic": False, "cooldown_seconds": 0} for name, cause in _MANUAL),
-    # Configuring a connector must not resend another system's messages unless someone asks for that.
-    {"name": "imported", "cause": Cause.IMPORTED, "is_automatic": False, "max_recoveries": 3, "cooldown_seconds": 3600},
+_POLICIES: Sequence[Mapping[str, Any]] = (
+    *({"name": name, "cause": cause, "mode": PolicyMode.MANUAL} for name, cause in _MANUAL),
     *(
         {
             "name": name,
             "cause": Cause.ATTEMPTS_EXHAUSTED,
             "failure_reason": reason,
-            "max_recoveries": recoveries,
-            "cooldown_seconds": 60 * minutes,
-            "exhausted_action": action,
+            "max_recoveries": limit,
+            "first_delay_seconds": 60 * minutes,
         }
-        for name, reason, recoveries, minutes, action in _ATTEMPTS_EXHAUSTED
+        for name, reason, limit, minutes in _ATTEMPTS_EXHAUSTED
     ),
 )
+
+DEFAULT_POLICIES: Sequence[Mapping[str, Any]] = [
+    {**values, "is_default": True, "position": position} for position, values in enumerate(_POLICIES)
+]
 """The field values of each `RecoveryPolicy`."""

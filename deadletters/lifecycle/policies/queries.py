@@ -8,7 +8,15 @@ from uuid import UUID
 
 from django.db.models import Exists, OuterRef
 
-from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    PolicyMode,
+    PolicyUpdateJob,
+    RecoveryPolicy,
+    RecoveryStatus,
+)
 from deadletters.models.letters import DeadLetterQuerySet
 from queues.db import fetch_all
 
@@ -29,7 +37,7 @@ class PolicyScope(NamedTuple):
 
     @classmethod
     def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> "PolicyScope":
-        if isinstance(row, RecoveryPolicy) and row.is_safe_to_repeat:  # The declaration is about the whole task.
+        if isinstance(row, RecoveryPolicy) and row.mode == PolicyMode.REPEAT:  # It also matches lost workers.
             return cls(row.source, row.message_type)
         return cls(row.source, row.message_type, row.cause or "", row.failure_reason)
 
@@ -46,7 +54,7 @@ _UNRESOLVED = f"{RecoveryStatus.PENDING}, {RecoveryStatus.RECOVERING}, {Recovery
 
 _BY_SCOPE_SQL = f"""
 SELECT dead_lettered_at, dead_letter_id,
-       (%(cause)s = '' OR coalesce(cause, '') IN ('', %(cause)s))
+       (%(cause)s = '' OR %(cause)s IN (cause, deadletters_get_cause(cause, failure_reason, source_reason)))
        AND deadletters_matches_source(source_table, %(source)s)
        AND (deadletters_matches_type(message_type, %(message_type)s) OR origin ? 'linked_tasks') AS is_match
   FROM wh_dead_letters
@@ -86,7 +94,7 @@ SELECT l.dead_letter_id
 
 
 def scan_by_scope(scope: PolicyScope, *, after: ScanCursor | None, limit: int) -> LetterBatch:
-    """Return the next open letters in a policy's scope. A letter without a cause matches every cause."""
+    """Return the next open letters in a policy's scope."""
     return _scan(_BY_SCOPE_SQL, scope._asdict(), after, limit)
 
 

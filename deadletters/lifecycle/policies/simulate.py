@@ -12,10 +12,10 @@ from django.forms.models import model_to_dict
 
 from deadletters.base.display.sections import load_section
 from deadletters.lifecycle.policies import apply, queries
-from deadletters.lifecycle.policies.decisions import FailureKind, LetterDecision, choose_policies, decide
+from deadletters.lifecycle.policies.decisions import LetterDecision, decide
 from deadletters.lifecycle.policies.queries import PolicyScope, ScanCursor
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, RecoveryPolicy
+from deadletters.lifecycle.transitions import Cancellation
+from deadletters.models import DeadLetter, Decision, RecoveryPolicy
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
@@ -24,7 +24,9 @@ BATCH_ROWS = 500
 """A batch must fit into `SIMULATE_SECONDS` even with hundreds of policies, or nothing is counted."""
 MAX_COUNTED = 10_000
 """A simulation stops after finding this many affected letters."""
-SAMPLE_SIZE = 5
+SAMPLE_SIZE = 3
+SENDING = (Decision.DUE, Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE)
+"""The decisions with which a letter's policy sends it, or an identical call, in due course."""
 
 
 class Effect(StrEnum):
@@ -34,7 +36,6 @@ class Effect(StrEnum):
     LATER = "would be recovered later"
     AWAITS_HANDLER = "would wait for a handler"
     UNPARSED = "would wait until a worker has parsed the error"
-    GIVEN_UP = "would be given up"
     HELD = "would be held"
     MANUAL = "would no longer be automatic"
 
@@ -45,7 +46,6 @@ Decisions = Mapping[UUID, tuple[LetterDecision, LetterDecision]]
 _EFFECT_BY_DECISION = {
     Decision.DUE: Effect.DUE,
     Decision.AWAITS_HANDLER: Effect.AWAITS_HANDLER,
-    Decision.GIVEN_UP: Effect.GIVEN_UP,
     Decision.HELD: Effect.HELD,
     Decision.MANUAL: Effect.MANUAL,
     Decision.LINKED_TASK: Effect.MANUAL,
@@ -53,7 +53,6 @@ _EFFECT_BY_DECISION = {
     Decision.IN_FLIGHT: Effect.MANUAL,
     Decision.AWAITS_GROUP: Effect.UNPARSED,
     Decision.EXHAUSTED: Effect.HELD,
-    Decision.NO_RETRIES_LEFT: Effect.MANUAL,
 }
 """The other decisions that a policy change can lead to all mean that the letter waits."""
 
@@ -75,7 +74,9 @@ class PolicyChange:
 
     def get_scopes(self) -> Sequence[PolicyScope]:
         """Return the policy's scopes before and after the change, which may overlap. A rename affects none."""
-        before, after = (policy and model_to_dict(policy, exclude=["name"]) for policy in (self.before, self.after))
+        before, after = (
+            policy and model_to_dict(policy, exclude=["name", "position"]) for policy in (self.before, self.after)
+        )
         if before == after:
             return []
         return list(dict.fromkeys(PolicyScope.of(policy) for policy in (self.before, self.after) if policy))
@@ -87,11 +88,12 @@ class Simulation:
 
     `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
     `automated` counts the letters that needed a person, and are then recovered. `automated_by_others` counts those of
-    them to which another policy applies.
+    them to which another policy applies. `samples` are some letters that the changed policy sends.
     """
 
     decisions: Counter[Decision] = field(default_factory=Counter)
     letter_ids: dict[Effect, list[UUID]] = field(default_factory=dict)
+    samples: list[UUID] = field(default_factory=list)
     automated: int = 0
     automated_by_others: int = 0
     scanned: int = 0
@@ -101,45 +103,33 @@ class Simulation:
     def counts(self) -> Mapping[Effect, int]:
         return {effect: len(self.letter_ids[effect]) for effect in Effect if effect in self.letter_ids}
 
-    @property
-    def effects(self) -> Sequence[Mapping[str, object]]:
-        """The label, count and sample letter ids of each effect."""
-        return [
-            {"label": effect.value, "count": count, "samples": self.letter_ids[effect][:SAMPLE_SIZE]}
-            for effect, count in self.counts.items()
-        ]
-
     def add(self, decisions: Decisions, policy: RecoveryPolicy | None) -> None:
         """Count a batch of letters. `policy` is the changed policy, or None if the change deletes it."""
         for letter_id, (old, new) in decisions.items():
-            if policy and new.policy_id and new.policy_id == policy.pk:
+            is_own = bool(policy and new.policy_id and new.policy_id == policy.pk)
+            if is_own:
                 self.decisions[get_outlook(new)] += 1
+                if get_outlook(new) in SENDING and len(self.samples) < SAMPLE_SIZE:
+                    self.samples.append(letter_id)
             before, after = (_EFFECT_BY_DECISION.get(get_outlook(row), Effect.LATER) for row in (old, new))
             if before is not after:
                 self.letter_ids.setdefault(after, []).append(letter_id)
-            if before is Effect.MANUAL and get_outlook(new) in (Decision.DUE, Decision.SCHEDULED):
+            if before is Effect.MANUAL and get_outlook(new) in SENDING:
                 self.automated += 1
-                if not policy or new.policy_id != policy.pk:
-                    self.automated_by_others += 1
-
-    def describe(self) -> str:
-        """Summarise the result in one sentence."""
-        summary = ", ".join(f"{count:,} {effect.value}" for effect, count in self.counts.items())
-        if self.is_complete:
-            return f"With this change {summary}." if summary else "No existing letters are affected."
-        return f"Of the newest {self.scanned:,} matching letters, {summary or 'none are affected'}."
+                self.automated_by_others += not is_own
 
     def as_json(self) -> Mapping[str, object]:
         counts = {effect.name.lower(): count for effect, count in self.counts.items()}
         return {"counts": counts, "complete": self.is_complete}
 
 
-def simulate(change: PolicyChange, *, seconds: float | None = None) -> Simulation:
-    """Compute the effect of a change without saving anything. Returns a partial result after `seconds`."""
-    if seconds is None:
-        seconds = SIMULATE_SECONDS
-    deadline = time.monotonic() + seconds
-    before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
+def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = None) -> Simulation:
+    """Compute the effect of a change without saving anything. Returns a partial result after `SIMULATE_SECONDS`.
+
+    `policies` replaces the stored list, whose positions may have no room for a new policy.
+    """
+    deadline = time.monotonic() + SIMULATE_SECONDS
+    before, after = change.get_policy_sets(policies or list(RecoveryPolicy.objects.all()))
     now = database_now()
     simulation = Simulation()
     seen: set[UUID] = set()
@@ -176,22 +166,15 @@ def _choose_letters(ids: Sequence[UUID], scope: PolicyScope, seen: set[UUID]) ->
     return exclude_masked_types(unseen) if scope.message_type else unseen
 
 
-def choose_policies_with(policy: RecoveryPolicy, kinds: Sequence[FailureKind]) -> list[RecoveryPolicy]:
-    """Return the policies that would apply to these failures if `policy` were saved."""
-    _, policies = PolicyChange(before=None, after=policy).get_policy_sets(list(RecoveryPolicy.objects.all()))
-    return choose_policies(kinds, policies)
-
-
 def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
     """Leave out letters whose type or linked task is masked. A count must not show whether it matches a pattern."""
     types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
     return [pk for pk, name, links in types if all(mask_text(each) == each for each in [name, *dict(links or [])])]
 
 
-def apply_change(change: PolicyChange) -> None:
+def apply_change(change: PolicyChange) -> Cancellation:
     """Create the jobs that update existing letters. Call this in the transaction that saves the change."""
-    for scope in change.get_scopes():
-        apply.enqueue_policy_update(scope)
+    return apply.enqueue_policy_update(*change.get_scopes())
 
 
 def get_outlook(row: LetterDecision) -> Decision:

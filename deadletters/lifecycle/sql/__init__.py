@@ -1,6 +1,6 @@
 """The SQL functions and triggers that change letters, and the values of their placeholders.
 
-- `rules/` decides what may happen to a letter. Start with `policies.sql`.
+- `rules/` decides what may happen to a letter. Start with `decide.sql`.
 - `arrival/` creates letters from failed messages.
 - `triage/` counts, edits, archives and deletes letters.
 - `recovery/` sends letters again, and records the outcomes.
@@ -8,6 +8,7 @@
 See `queues.sql` for how the files are rendered.
 """
 
+import json
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from pathlib import Path
@@ -16,9 +17,10 @@ from psycopg.sql import Literal
 
 from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.lifecycle import rules
-from deadletters.models import Disposition, RecoveryStatus
+from deadletters.models import Decision, Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
-from deadletters.models.letters import WAIT_KEY_SQL
+from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL
+from deadletters.models.recovery import DEFAULT_FIRST_DELAY_SECONDS, DEFAULT_LIMIT, TRIED_POSITION
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -33,12 +35,13 @@ FILES = [
     "rules/lifecycle.sql",
     "rules/progress.sql",
     "rules/warnings.sql",
-    "rules/repeats.sql",
     "arrival/fingerprints.sql",
     "rules/builds.sql",
     "triage/samples.sql",
     "triage/counts.sql",
     "rules/policies.sql",
+    "rules/restrictions.sql",
+    "rules/decide.sql",
     "arrival/subjects.sql",
     "arrival/move.sql",
     "arrival/move_calls.sql",
@@ -63,7 +66,6 @@ FILES = [
     "recovery/schedule.sql",
     "recovery/runs.sql",
     "recovery/timeouts.sql",
-    "recovery/probes.sql",
     "rules/waits.sql",
 ]
 
@@ -75,6 +77,8 @@ def _render_values(values: Iterable[object]) -> str:
 def _render_rows(rows: Iterable[Iterable[object]]) -> str:
     return ",\n           ".join(f"({_render_values(row)})" for row in rows)
 
+
+_ITEM_TRANSITIONS = [f"{state} {row.to_state}" for row in rules.ITEM_TRANSITIONS for state in row.from_states]
 
 CONSTANTS = {
     **QUEUE_CONSTANTS,
@@ -97,8 +101,15 @@ CONSTANTS = {
     "outcome_timeout": f"interval '{rules.OUTCOME_TIMEOUT.total_seconds():g} seconds'",
     "max_retry_delay": f"interval '{rules.MAX_RETRY_DELAY.days} days'",
     "max_handler_recoveries": str(rules.MAX_HANDLER_RECOVERIES),
-    "max_repeats": str(rules.MAX_REPEATS),
-    "first_repeat_interval": f"interval '{rules.FIRST_REPEAT_INTERVAL.total_seconds():g} seconds'",
+    "max_delay_seconds": f"{rules.MAX_DELAY.total_seconds():g}",
+    "max_wait": f"interval '{rules.MAX_WAIT.total_seconds():g} seconds'",
+    "default_first_delay_seconds": str(DEFAULT_FIRST_DELAY_SECONDS),
+    "default_limit": str(DEFAULT_LIMIT),
+    "ordinary_causes": _render_values(rules.ORDINARY_CAUSES),
+    "decision_kinds": f"{_render_values([json.dumps({each: each.kind for each in Decision})])}::jsonb",
+    "item_transitions": f"ARRAY[{_render_values(_ITEM_TRANSITIONS)}]",
+    "queue_position": QUEUE_POSITION_SQL,
+    "tried_position": str(TRIED_POSITION),
 }
 
 _WORK_COLUMNS = [

@@ -126,7 +126,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument(
         "--wait-seconds",
         type=int,
-        help="time to wait for the error to clear, with one probe at a time (default: 0)",
+        help="time to wait for the error to clear, trying one letter a minute (default: 0)",
     )
     group.add_argument(
         "--duplicates",

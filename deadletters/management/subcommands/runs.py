@@ -28,7 +28,7 @@ from deadletters.models import RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
-from deadletters.recovery.waits import Wait, get_wait
+from deadletters.recovery.waits import Wait, WaitKind, get_wait
 from deadletters.reports.exports.records import RUN, RUN_ITEM, RUN_STATUS
 from queues.masking.text import mask_text
 
@@ -63,7 +63,7 @@ def register(subparsers: Any) -> None:
     add_plan_options(parser)
 
     for name, service, description in (
-        ("pause", services.pause, "stop sending letters until the run is resumed"),
+        ("pause", services.pause, "take back queued recoveries, and send nothing until the run is resumed"),
         ("resume", services.resume, "resume a paused run"),
         ("end-wait", services.end_wait, "let a run continue without what it is waiting for"),
         ("stop", services.stop, "end or discard a run, and withdraw its recoveries that are still queued"),
@@ -167,7 +167,10 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
     ]
     if wait:
         until = f" until {wait.until:%Y-%m-%d %H:%M:%S}" if wait.until else ""
-        lines.append(f"  {mask_text(wait.describe())}, since {wait.since:%Y-%m-%d %H:%M:%S}{until} UTC")
+        times = "" if wait.kind == WaitKind.SCHEDULE_DISABLED else f", since {wait.since:%Y-%m-%d %H:%M:%S}{until} UTC"
+        lines.append(f"  {mask_text(wait.describe())}{times}")
+        if wait.kind == WaitKind.ERROR and wait.next_send_at:
+            lines.append(f"  Next canary: {wait.next_send_at:%Y-%m-%d %H:%M:%S} UTC")
         if wait.due_at:
             lines.append(f"  Next attempt: {wait.due_at:%Y-%m-%d %H:%M:%S} UTC")
         lines += [f"    {letter_id}" for letter_id in wait.letter_ids]

@@ -2,49 +2,66 @@
 
 from dataclasses import dataclass
 from datetime import datetime
+from uuid import UUID
 
 from deadletters.contents.errors.error_lines import mask_error_line
-from deadletters.lifecycle.policies.waits import list_waits
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, RecoveryPolicy
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.models import DeadLetter, Decision
 from deadletters.recovery.queries.runs import read_retry_errors
 from deadletters.triage.letters.queries.detail import get_secrets
 from queues.db import fetch_value
 
-_BY_POLICY = (
-    *(Decision.SCHEDULED, Decision.DUE, Decision.SUSPENDED),
-    *(Decision.MANUAL, Decision.NO_RETRIES_LEFT, Decision.EXHAUSTED),
-)
+_NOT_BY_POLICY = (Decision.REQUESTED, Decision.IN_RUN, Decision.GIVEN_UP)
+"""The letter has a policy, but a person or a build has taken over."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LetterWait:
-    """The reason for which a letter waits.
+    """The reason for which a letter waits. See `LetterDecision`.
 
     Attributes:
-        until: When the wait ends by itself, if that is known.
-        policy: The letter's policy, if the wait follows from it.
+        policy_id: The letter's policy, if that explains the wait. `policy_name` is not masked.
+        earlier_letter_id: The letter of its stream that has to go first.
         error: The masked error after which a recovery is retrying.
     """
 
     decision: Decision
-    until: datetime | None = None
-    policy: RecoveryPolicy | None = None
-    error: str = ""
+    until: datetime | None
+    run_id: UUID | None
+    policy_id: int | None
+    policy_name: str | None
+    max_recoveries: int | None
+    sends_left: int | None
+    earlier_letter_id: UUID | None
+    error: str
+
+    @property
+    def sends(self) -> int:
+        """The part of the limit that has been used."""
+        return (self.max_recoveries or 0) - (self.sends_left or 0)
 
 
 def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> LetterWait | None:
     """Return why a letter waits, or None for a recovered or redelivered letter. Its error needs the payload."""
-    waits = list_waits([letter.pk], now=now)
-    if not waits or waits[0].decision is Decision.INACTIVE:
+    wait = decide([letter.pk], now=now).get(letter.pk)
+    if wait is None or wait.decision is Decision.INACTIVE:
         return None
-    wait = waits[0]
-    policy = None
-    if wait.policy_id and wait.decision in _BY_POLICY:
-        policy = RecoveryPolicy.objects.filter(pk=wait.policy_id).first()
+    has_policy = wait.max_recoveries is not None or wait.decision is Decision.MANUAL
+    earlier_letter_id = None
+    if wait.decision is Decision.STREAM_BLOCKED:
+        earlier_letter_id = fetch_value("SELECT (SELECT deadletters_get_earlier_letter(%s))", [letter.pk])
     errors = read_retry_errors([letter.pk]) if with_error and wait.decision is Decision.RETRYING else {}
-    error = mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else ""
-    return LetterWait(decision=wait.decision, until=wait.until, policy=policy, error=error)
+    return LetterWait(
+        decision=wait.decision,
+        until=wait.waits_until,
+        run_id=wait.run_id,
+        policy_id=wait.policy_id if has_policy and wait.decision not in _NOT_BY_POLICY else None,
+        policy_name=wait.policy_name,
+        max_recoveries=wait.max_recoveries,
+        sends_left=wait.sends_left,
+        earlier_letter_id=earlier_letter_id,
+        error=mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else "",
+    )
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:

@@ -11,9 +11,11 @@ from uuid import UUID
 from django.core.exceptions import ValidationError
 from django.db.models import Count, Exists, F, OuterRef, Q
 from django.utils import timezone, translation
+from django.utils.translation import gettext as _
 
 from deadletters.base.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
 from deadletters.base.filters.selection import Matching, parse_scope
+from deadletters.base.rights import describe_sources
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.models import (
@@ -27,7 +29,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import DeadLetterQuerySet
-from deadletters.models.run_reasons import ItemReason, format_reason
+from deadletters.models.run_reasons import ItemReason, format_item_reason
 from deadletters.recovery.plan import Plan
 from deadletters.triage.groups.queries import lookup
 from deadletters.triage.letters.queries import listing
@@ -155,7 +157,7 @@ def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequ
         | Q(group_id__in=GroupAlias.objects.filter(group=group_id).values("alias"))
         | Q(fingerprints__overlap=fingerprints),
         Q(finished_at=None) | Q(finished_at__gt=now - ENDED_WAIT_AGE),
-        wait_ends_at__isnull=False,
+        has_gate=True,
     )
     if source:
         runs = runs.filter(sources__contains=[source])
@@ -181,6 +183,8 @@ def get_plan(run: RecoveryRun) -> Plan | None:
 
 def describe_scope(run: RecoveryRun) -> str:
     """Describe a run's scope in the active language. `scope_label` is the stored English description."""
+    if run.is_by_policy:
+        return _("Automatic recovery in %(source)s") % {"source": describe_sources(run.sources or ())}
     if (translation.get_language() or "en").startswith("en"):
         return run.scope_label
     try:
@@ -257,7 +261,7 @@ def count_reasons(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     items = RecoveryItem.objects.filter(run=run_id).exclude(reason="")
     rows = items.values_list("state", "reason", "reason_params").annotate(count=Count("*"))
     return [
-        (state, format_reason(ItemReason, code, params), count)
+        (state, format_item_reason(code, params), count)
         for state, code, params, count in rows.order_by("-count", "state", "reason")[:MAX_REASONS]
     ]
 
@@ -285,7 +289,7 @@ def count_new_matches(run: RecoveryRun) -> int:
         scope = parse_scope(run.scope)
     except ValidationError:
         return 0
-    if not isinstance(scope, Matching) or run.snapshot_at is None:
+    if not isinstance(scope, Matching) or run.snapshot_at is None or run.is_by_policy:
         return 0
     is_in_run = Exists(run.items.filter(dead_letter_id=OuterRef("pk")))
     count = 0

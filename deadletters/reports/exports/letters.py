@@ -21,8 +21,8 @@ from deadletters.base.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilt
 from deadletters.common.failures.warnings import WarningCode
 from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.letters import mask_field, mask_letter
-from deadletters.lifecycle.rules import HELD, HOLD_REASONS, Decision, WarningClass
-from deadletters.models import DeadLetter
+from deadletters.lifecycle.rules import HELD, HOLD_REASONS, WarningClass
+from deadletters.models import DeadLetter, Decision
 from deadletters.recovery.queries.letter_waits import get_eta, get_wait
 from deadletters.reports.exports import queries
 from deadletters.reports.exports.formats import ExportFormat, stream_export
@@ -125,6 +125,9 @@ LETTER_WAIT = Shape(
     reason=Text(lambda wait: _untranslated(wait.decision.reason)),
     way_out=Text(lambda wait: _untranslated(wait.decision.way_out), help_text="What ends the wait."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
+    run_id=Id(null=True, help_text="The run that will send the letter, if there is one yet."),
+    max_recoveries=Integer(null=True, help_text="Its policy's limit. Null if no policy sends the letter."),
+    sends_left=Integer(null=True, help_text="How often its policy may still send the letter."),
     error=Masked(help_text="The error after which a recovery is retrying, or an empty string."),
 )
 LETTER_WARNING = Shape(

@@ -69,11 +69,12 @@ RUN = Shape(
     stop_message=Masked(),
     pause_reason=Text(help_text="Set while the run has paused itself, and waits to be resumed or stopped."),
     pause_message=Text(),
-    plan=Dict(Field(null=True)),
+    is_by_policy=Boolean(help_text="Policies add its letters, and it tries one a minute until one succeeds."),
+    plan=Dict(Field(null=True), help_text="In a run that waits for an error to clear, `canary` is the first window."),
     destination=Masked(help_text="The queue that an operator chose for its letters, if any."),
     group_id=Id(null=True),
     build=Text("generation", null=True),
-    probes=Integer("probe_count", help_text="The letters sent to find out whether the error has cleared."),
+    probes=Integer("canary_count", help_text="The canaries sent while waiting for the error to clear."),
     created_at=Time(),
     snapshot_at=Time(null=True),
     starts_at=Time(null=True),
@@ -90,7 +91,7 @@ RUN_WAIT = Shape(
     since=Time(),
     until=Time(null=True, help_text="When the wait ends at the latest."),
     due_at=Time(null=True, help_text="When the first letter that is delayed or retrying is due."),
-    next_send_at=Time(null=True, help_text="When the next probe or extra letter is sent."),
+    next_send_at=Time(null=True, help_text="When the next canary or extra letter is sent."),
 )
 IDENTICAL_CALLS = Shape(
     "IdenticalCalls",

@@ -204,7 +204,7 @@ def create_history() -> int:
         source="celery",
         message_type=award_loyalty_points.name,
         cause=Cause.IMPORTED,
-        defaults={"name": "loyalty service outages", "waits_for_canary": True, "max_recoveries": 3},
+        defaults={"name": "loyalty service outages", "max_recoveries": 10},
     )
 
     random = Random(1)  # noqa: S311 - sample data

@@ -22,7 +22,7 @@ from deadletters.triage.letters.services.changes import ChangeSet
 
 MUTE_FIELDS = {"muted_until", "muted_until_generation"}
 FIX_FIELDS = {"state", "fixed_in_generation"}
-INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", *MUTE_FIELDS}
+INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", "fixed_sources", *MUTE_FIELDS}
 """Changes to these fields are applied to the group's letters."""
 
 
@@ -88,7 +88,7 @@ def change_group(
         values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
 
     FailureGroup.objects.filter(pk=group_id).update(**values)
-    if INHERITED_FIELDS.intersection(changed.after):
+    if _concerns_letters(group, changed):
         changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
     if "held_at" in values:
         shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
@@ -98,11 +98,21 @@ def change_group(
     return changed
 
 
+def _concerns_letters(group: FailureGroup, changed: ChangeSet) -> bool:
+    """Return True if a change starts or ends a hold, a mute or a fix."""
+    changes_fix = "fixed_in_generation" in changed.after or (
+        "state" in changed.after and GroupState.FIXED in (group.state, changed.after["state"])
+    )
+    return changes_fix or not INHERITED_FIELDS.isdisjoint(changed.after)
+
+
 def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGroup:
     if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
         regrouping.lock_grouping()  # More than one group may be locked.
     # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
-    return FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
+    return FailureGroup.objects.select_for_update(no_key=(INHERITED_FIELDS | FIX_FIELDS).isdisjoint(changes)).get(
+        pk=group_id
+    )
 
 
 def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:

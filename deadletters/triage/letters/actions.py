@@ -141,7 +141,7 @@ _TABLE = (
         statuses=(*get_statuses(Event.RELEASE), RECOVERING),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Released"),
-        description=_("Released letters follow their recovery policy again."),
+        description=_("Released letters follow their policy again, with its whole limit."),
         undo="hold",
         key="h",
     ),
@@ -149,7 +149,7 @@ _TABLE = (
         name="give_up",
         label=_("Give up"),
         permission=permissions.TRIAGE,
-        statuses=get_statuses(Event.GIVE_UP, Event.CANCEL),  # An operator can confirm a policy's decision.
+        statuses=get_statuses(Event.GIVE_UP, Event.CANCEL),
         values={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED, "recovery_status": GIVEN_UP},
         past_label=_("Gave up"),
         description=_("The letters are closed, and streams that they block continue without them."),

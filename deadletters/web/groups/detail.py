@@ -220,7 +220,6 @@ def _get_figures_context(
 ) -> dict[str, Any]:
     span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), row.last_seen_at or now, now=now)
     newest = recent.get_recent_letters(filters)
-    waiting_runs = list_waiting_runs(row.group.pk, row.source, now)
     return {
         "newest": newest,
         "rates": rates.get_rates(row, newest.letters, span.axis(now).start, now),
@@ -228,8 +227,7 @@ def _get_figures_context(
         "span": span,
         "chart": trends.get_group_trend(row.group, span, now=now, source=row.source),
         "steps": load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now)),
-        "waiting_runs": waiting_runs,
-        "probing_run_ids": {waiting.run.pk for waiting in waiting_runs if waiting.run.is_waiting_for_canary},
+        "waiting_runs": list_waiting_runs(row.group.pk, row.source, now),
     }
 
 

@@ -1,6 +1,5 @@
 """Forms that start a recovery run and set its patch."""
 
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -10,7 +9,9 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
-from deadletters.recovery import plan, probes
+from deadletters.models import RecoveryRun
+from deadletters.models.recovery import DEFAULT_LIMIT
+from deadletters.recovery import gate, plan
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.progress import format_duration
 from deadletters.web.common.forms import NoteCheckingForm, VersionedActionForm
@@ -33,7 +34,10 @@ PRESET_DESCRIPTIONS = {
     "standard": _("Try 5 letters first, then send more as they are recovered. Stop if too many fail."),
     "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
-    "wait": _("Try 1 letter at a time, for up to %(duration)s. When one is recovered, continue at the standard pace."),
+    "wait": _(
+        "Try 1 letter a minute, for up to %(duration)s. When one is recovered, the others follow. "
+        "Each is sent at most %(limit)s times."
+    ),
 }
 
 
@@ -126,12 +130,13 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
     ADVANCED = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_percent", "deadline_minutes", "starts_at")
 
-    def __init__(self, *args: Any, letter_count: int, sources: Sequence[str], **kwargs: Any) -> None:
+    def __init__(self, *args: Any, letter_count: int, run: RecoveryRun, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        sources = run.sources or ()
         connectors = load_all_connectors()
         self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
         self.is_routable = len(sources) == 1 and sources[0] in connectors and connectors[sources[0]].supports_edits
-        self.wait_refusal = probes.explain_refusal(sources)
+        self.wait_refusal = gate.explain_refusal(run)
         self.fields["count"].initial = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
             label = _("Type %(count)s to confirm the number of letters") % {"count": letter_count}
@@ -140,7 +145,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     @property
     def presets(self) -> list[tuple[Any, str]]:
         """(radio button, description) for each preset."""
-        values = {"duration": format_duration(Plan.for_waiting().wait_seconds)}
+        values = {"duration": format_duration(Plan.for_waiting().wait_seconds), "limit": DEFAULT_LIMIT}
         presets = []
         for radio in self["preset"]:
             description = PRESET_DESCRIPTIONS[radio.data["value"]] % values

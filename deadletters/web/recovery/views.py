@@ -27,7 +27,6 @@ from deadletters.base.filters import ItemFilter, LetterFilter, RunFilter
 from deadletters.base.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.payloads.patches import Patch
-from deadletters.lifecycle.policies import breaker
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.recovery import patching, services
@@ -69,7 +68,6 @@ def run_list(request: HttpRequest) -> HttpResponse:
         context |= {
             "page": runs.list_runs(filters),
             "filter_objects": filter_objects.get_filter_objects(filters),
-            "suspensions": breaker.get_suspensions(),
             "now": timezone.now(),
         }
     template = "_list_results.html" if wants_fragment(request) else "list.html"
@@ -137,7 +135,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     run = get_object_or_404(RecoveryRun, pk=run_id)
     if not run.awaits_start:
         return _render_state_conflict(request, run)
-    form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), sources=run.sources or ())
+    form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), run=run)
     form.set_notes(load_notes(run))
     if form.is_valid_without_new_notes():
         try:
@@ -170,7 +168,10 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return invalid_request(request, _("Unknown action, or the comment is too long. Nothing was changed."))
     action = form.cleaned_data["action"]
     actions: dict[str, tuple[Callable[..., Cancellation | None], str]] = {
-        "pause": (services.pause, _("Paused the run. Letters in flight will still complete.")),
+        "pause": (
+            services.pause,
+            _("Paused the run. Queued recoveries wait for Resume. Those that have left will still complete."),
+        ),
         "resume": (services.resume, _("Resumed the run.")),
         "end_wait": (partial(services.end_wait, seen_at=form.cleaned_data["seen_at"]), _("Ended the wait.")),
         "stop": (services.stop, _("Stopped the run.")),
@@ -181,6 +182,8 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
         run = get_object_or_404(RecoveryRun.objects.select_for_update(), pk=run_id)
         if action != "discard" or run.starts_at is None:  # Another user may have started it.
             cancellation = service(user=request.user, run_id=run_id, reason=form.cleaned_data["reason"])
+            if action == "stop" and run.is_by_policy and not run.has_ended:
+                message = _("Stopped the run. Its letters are held until you release or recover them.")
             messages.success(request, message)
             report_cancellation(request, cancellation or Cancellation())
             return redirect(run)
@@ -263,7 +266,7 @@ def _render_run(
     context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
     # A run of only held letters would otherwise send nothing.
     initial = {"row_version": run.row_version, "include_held": run.scope.get("filter", {}).get("status") == "held"}
-    context["form"] = form or StartForm(initial=initial, letter_count=waiting, sources=run.sources or ())
+    context["form"] = form or StartForm(initial=initial, letter_count=waiting, run=run)
     context["form"].set_notes(context["related_notes"])
     if with_preview or waiting <= MAX_INLINE_PREVIEW:
         context |= _get_preview(run)
@@ -315,7 +318,7 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         context |= _get_items_context(run, filters)
     context |= _get_results_context(run, progress, now)
     if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
-        elapsed = (now - run.started_at).total_seconds()
+        elapsed = (now - (run.opened_at or run.started_at)).total_seconds()
         context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
     if not progress.is_active and (count := runs.count_new_matches(run)):
         scope = parse_scope(run.scope)

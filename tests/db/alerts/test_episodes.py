@@ -10,13 +10,14 @@ from django.utils import timezone
 from deadletters.alerts import episodes
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.services import check_rules
-from deadletters.lifecycle.rules import Decision, Event
+from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import (
     Alert,
     AlertKind,
     AlertRule,
     DeadLetter,
+    Decision,
     FailureGroup,
     FingerprintSource,
     RecoveryItem,
@@ -26,6 +27,7 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
+from deadletters.recovery import services
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
 from deadletters.triage.groups.queries.episodes import MIN_LETTERS
 from deadletters.triage.groups.refingerprint import update_groups
@@ -35,17 +37,18 @@ from queues.db import execute, fetch_all
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_run
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
-from tests.support.waiting import create_waiting_policy, run_schedule
+from tests.support.scheduling import scan
+from tests.support.waiting import create_policy, run_schedule
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(autouse=True)
 def orders(handlers, settings):
-    """A failing handler whose policy waits for the error to clear, and the default rules."""
+    """A failing handler with an automatic policy, and the default rules."""
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"}}
     create_default_alert_rules()
-    create_waiting_policy(message_type="test.N")
+    create_policy(message_type="test.N", first_delay_seconds=0)
     return OrderHandler()
 
 
@@ -53,7 +56,7 @@ def orders(handlers, settings):
 def fail_payment(orders):
     """Return a function that fails a message which no policy recovers, in the group of the orders."""
     handles("pay.Charge", max_attempts=1)(orders.handle)
-    RecoveryPolicy.objects.create(name="payments", message_type="pay.*", is_automatic=False)
+    RecoveryPolicy.objects.create(name="payments", message_type="pay.*", mode="manual")
 
     def fail():
         send("pay.Charge", {})
@@ -98,7 +101,7 @@ def test_each_outage_is_announced_and_finished_once(orders):
     for start, count in [("New error", 3), ("Failing", 2)]:
         dead_letter_messages(count)
         assert check_labels() == [start]
-        run_schedule()  # A probe fails.
+        run_schedule()  # A canary fails.
         pass_time(minutes=10)
         assert check() == []
         heal(orders)
@@ -249,13 +252,66 @@ def test_late_import_counts_from_its_arrival(settings):
         assert ("1 given up" in end.body, end.is_success) == (True, False)
 
 
-def test_probe_with_another_error_starts_no_episode(orders):
+def test_canaries_with_another_error_announce_it_once(orders):
     dead_letter_messages(2)
     check()
     orders.error = TimeoutError
-    run_schedule()
+    labels = []
+    for _ in range(3):
+        pass_time(minutes=1)
+        run_schedule()
+        labels += check_labels()
 
-    assert (check(), FailureGroup.objects.count()) == ([], 2)
+    assert labels == ["New error"]
+
+
+def test_failed_sends_announce_nothing_until_the_letter_is_held(orders):
+    RecoveryPolicy.objects.filter(is_default=False).update(max_recoveries=4)
+    dead_letter_messages(1)
+    check()
+    labels = []
+    for _ in range(5):
+        pass_time(hours=2)
+        run_schedule()
+        labels.append(check_labels())
+
+    assert labels == [[], [], [], ["Needs a person"], []]
+
+
+@pytest.mark.parametrize("kind", [AlertKind.SPIKE, AlertKind.OLD_LETTER])
+def test_failed_sends_do_not_make_a_rule_match_anew(orders, kind):
+    AlertRule.objects.all().delete()
+    AlertRule.objects.create(kind=kind, channel="default", threshold=1, minutes=30)
+    dead_letter_messages(1)
+    notifications = check()
+    for _ in range(3):
+        pass_time(hours=2)
+        notifications += check()
+        run_schedule()
+        notifications += check()
+        pass_time(minutes=25)
+        notifications += check()
+
+    assert len(notifications) == 1
+
+
+@pytest.mark.parametrize("kind", [AlertKind.EPISODE, AlertKind.NEEDS_PERSON])
+def test_letter_that_is_held_after_a_day_without_a_send_is_announced(operator, kind):
+    AlertRule.objects.all().delete()
+    AlertRule.objects.create(kind=kind, channel="default")
+    dead_letter_messages(1)
+    check()
+    pass_time(minutes=10)
+    scan()
+    services.pause(user=operator, run_id=RecoveryRun.objects.get().pk)
+    pass_time(hours=23, minutes=55)
+    check()
+
+    pass_time(minutes=5)
+    scan()
+
+    (notification,) = check()
+    assert str(Decision.EXHAUSTED.reason) in notification.body
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])

@@ -8,9 +8,9 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.alerts.services import check_rules
-from deadletters.lifecycle.rules import HOLD_REASONS, Decision, Event
+from deadletters.lifecycle.rules import HOLD_REASONS, Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import AlertKind, AlertRule, DeadLetter, Disposition, FailureGroup
+from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import rollup
 from tests.support.factories import create_letter, create_user

@@ -236,7 +236,7 @@ def test_lost_drainer_does_not_fail_the_canary(memory, operator):
 
 
 def test_cancelling_does_not_take_back_a_recovery_whose_claim_was_lost(operator):
-    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, cooldown_seconds=0)
+    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, first_delay_seconds=0)
     worker = start_remote_run(operator, 1)
     (published,) = worker.claim()
     pass_time(120)

@@ -122,7 +122,7 @@ def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, oper
 
 
 def test_success_without_a_token_adds_one_warning_and_cancels_the_automatic_retry(memory):
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover")
     letter, other = memory.add(identity="a"), memory.add(identity="b")
 
     for _ in range(2):
@@ -215,7 +215,7 @@ def test_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):
 def test_imported_letters_are_scheduled_only_if_their_policy_is_made_automatic(memory):
     assert memory.add().next_recovery_at is None
 
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover")
 
     assert memory.add().next_recovery_at > timezone.now()
     assert memory.add(destination=None).next_recovery_at is None

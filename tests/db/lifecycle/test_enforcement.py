@@ -139,9 +139,10 @@ def test_letter_does_not_wait_for_a_run_that_will_skip_it(held, operator):
 
 
 def test_policy_does_not_give_up_a_letter_that_no_worker_has_claimed(shop):
-    RecoveryPolicy.objects.update(max_recoveries=1, exhausted_action="give_up")
+    RecoveryPolicy.objects.update(max_recoveries=1)
     dead_letter_messages(1)
     refingerprint.update_groups()
+    DeadLetter.objects.update(next_recovery_at=timezone.now())
     letter = DeadLetter.objects.get()
     assert fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk]) == "sent"
     DeadLetter.objects.update(last_recovery_at=timezone.now() - 2 * OUTCOME_TIMEOUT)

@@ -68,7 +68,7 @@ def get_state(letter):
 
 @pytest.fixture
 def worker(db):
-    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, cooldown_seconds=0)
+    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, first_delay_seconds=0)
     return RemoteWorker()
 
 

@@ -32,16 +32,20 @@ from hypothesis.stateful import (
 from deadletters.base.filters.selection import Letters
 from deadletters.common.digests import compute_message_digest
 from deadletters.lifecycle.policies.apply import enqueue_policy_update, process_updates
+from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.queries import PolicyScope
-from deadletters.lifecycle.rules import HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED, Decision
+from deadletters.lifecycle.rules import HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED
 from deadletters.models import (
     DeadLetter,
+    Decision,
     Disposition,
     GroupFingerprint,
+    PolicyMode,
     RecoveryItem,
     RecoveryPolicy,
     RecoveryRun,
     RunKind,
+    RunState,
 )
 from deadletters.recovery import builds, timeouts
 from deadletters.recovery import services as run_services
@@ -77,7 +81,7 @@ TIMED_MODELS = [
     "queues.OutboxMessage",
 ]
 HOLDS = {Decision.HELD, Decision.GROUP_HELD, *HOLD_REASONS}
-NEEDS_A_PERSON = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS, Decision.NO_RETRIES_LEFT}
+NEEDS_A_PERSON = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS}
 
 letter_numbers = st.sampled_from([0, 0, 1, 2])
 """Two tasks of a remote source, and an inbox message."""
@@ -92,7 +96,6 @@ class Delivery:
     letter_id: UUID
     task_id: str
     token: str
-    is_counted: bool
 
 
 def record(kind, **fields):
@@ -132,11 +135,11 @@ class Operations(RuleBasedStateMachine):
         self.requested = set()
         self.cancelled = set()  # Since their latest recovery started.
         self.counted = set()  # Their latest recovery uses one of the policy's.
-        self.counted_failures = defaultdict(int)
+        self.policy_sends = defaultdict(int)  # Those that were delivered, since a person last released the letter.
 
     @initialize(is_automatic=st.booleans(), outcome=st.none() | publishes)
     def start(self, is_automatic, outcome):
-        self.set_policy(is_automatic, "hold")
+        self.set_policy(is_automatic)
         self.start_run(include_held=False, canary=0)
         if outcome:
             self.claim(outcome, None, is_reported=False)
@@ -158,6 +161,8 @@ class Operations(RuleBasedStateMachine):
             else:
                 for letter_ids in (self.forbidden, self.group_held):
                     letter_ids.discard(letter.pk)
+            if action == "release":
+                self.policy_sends[letter.pk] = 0
             if action == "retry_now":
                 self.requested.add(letter.pk)
 
@@ -171,13 +176,15 @@ class Operations(RuleBasedStateMachine):
             self.cancelled |= self.group_held - self.requested - self.forbidden
         process_updates(seconds=AMPLE_SECONDS)
 
-    @rule(is_automatic=st.booleans(), exhausted_action=st.sampled_from(["hold", "give_up"]))
-    def set_policy(self, is_automatic, exhausted_action):
+    @rule(is_automatic=st.booleans())
+    def set_policy(self, is_automatic):
         self.is_automatic = is_automatic
-        values = {"max_recoveries": MAX_RECOVERIES, "cooldown_seconds": 0, "exhausted_action": exhausted_action}
-        for cause in ("imported", "attempts_exhausted"):
-            RecoveryPolicy.objects.update_or_create(cause=cause, defaults={"is_automatic": is_automatic, **values})
+        mode = PolicyMode.RECOVER if is_automatic else PolicyMode.MANUAL
+        values = {"mode": mode, "max_recoveries": MAX_RECOVERIES, "first_delay_seconds": 0}
+        RecoveryPolicy.objects.update_or_create(name="all", defaults=values)
         enqueue_policy_update(PolicyScope())
+        if not is_automatic:
+            self.cancelled |= self.counted & get_recovering()
         process_updates(seconds=AMPLE_SECONDS)
 
     @rule(number=letter_numbers, acknowledges=st.booleans())
@@ -201,6 +208,14 @@ class Operations(RuleBasedStateMachine):
             self.cancelled.update(sent.values_list("pk", flat=True))
             run_services.stop(user=self.user, run_id=run.pk)
 
+    @rule()
+    def pause_and_resume_runs(self):
+        for run in RecoveryRun.objects.filter(state=RunState.RUNNING, stop_reason=""):
+            run_services.pause(user=self.user, run_id=run.pk)
+            queued = DeadLetter.objects.filter(current_item_id__in=run.items.values("pk"), recovery_status=RECOVERING)
+            assert not InboxMessage.objects.filter(dead_letter_id__in=queued.values("pk")).exists()
+            run_services.resume(user=self.user, run_id=run.pk)
+
     # The dashboard's periodic tasks
 
     @rule(minutes=st.sampled_from([0, 2, 70, 70]))
@@ -218,8 +233,24 @@ class Operations(RuleBasedStateMachine):
         self.worker.beat(build=self.build)
         timeouts.sweep()
         builds.check()
+        self.dispatch()
+        self.scan_as_predicted()
+
+    def scan_as_predicted(self):
+        """The reason that each letter shows predicts the next scan."""
+        refingerprint.update_groups()
+        letters = {letter.pk: letter for letter in DeadLetter.objects.exclude(recovery_status=RECOVERING)}
+        predictions = decide(list(letters), now=timezone.now())
         scan()
         self.dispatch()
+        sent = get_recovering() & letters.keys()
+        tried_groups = {(letters[pk].source_table, letters[pk].error_fingerprint) for pk in sent}
+        for pk, prediction in predictions.items():
+            is_next = prediction.decision in (Decision.DUE, Decision.REQUESTED) and not prediction.waits_until
+            if pk in sent:
+                assert is_next, prediction
+            elif is_next:
+                assert (letters[pk].source_table, letters[pk].error_fingerprint) in tried_groups, prediction
 
     @rule(build=st.sampled_from(["v1", "v2", "v3"]))
     def deploy(self, build):
@@ -250,7 +281,6 @@ class Operations(RuleBasedStateMachine):
             assert letter_id not in self.forbidden | (self.group_held - self.requested)
         if run.kind == RunKind.SCHEDULE and letter_id not in self.requested:
             assert self.is_automatic
-            assert self.counted_failures[letter_id] < MAX_RECOVERIES
             self.counted.add(letter_id)
 
     def may_repeat_work(self, letter_id):
@@ -266,7 +296,7 @@ class Operations(RuleBasedStateMachine):
         drain()
         if self.handler.payloads:
             assert letter_id not in self.cancelled | self.worked
-            self.counted_failures[letter_id] += letter_id in self.counted
+            self.policy_sends[letter_id] += letter_id in self.counted
             self.worked |= {letter_id} if succeeds else set()
 
     @precondition(lambda self: get_recovering() - {self.letter_ids[2]})
@@ -278,9 +308,8 @@ class Operations(RuleBasedStateMachine):
             if outcome != "vanishes":
                 self.reports.append(acknowledgement(recovery, outcome))
             if outcome not in ("released", "refused"):
-                self.deliveries.append(
-                    Delivery(letter_id, recovery["id"], recovery["token"], letter_id in self.counted)
-                )
+                self.deliveries.append(Delivery(letter_id, recovery["id"], recovery["token"]))
+                self.policy_sends[letter_id] += letter_id in self.counted
                 if ending:
                     self.run_task(-1, ending)
         if is_reported and self.reports:
@@ -301,7 +330,6 @@ class Operations(RuleBasedStateMachine):
         if ending == "succeeds":
             self.reports.append(receipt(delivery.token, succeeded_at=now.isoformat()))
         elif ending == "fails":
-            self.counted_failures[delivery.letter_id] += delivery.is_counted
             self.fail(delivery.task_id, token=delivery.token)
         elif ending == "dies":
             self.fail(delivery.task_id, token=delivery.token, source_reason="worker_died")
@@ -380,8 +408,12 @@ class Operations(RuleBasedStateMachine):
                 awaits_fix = letter.hold_reason == Decision.EXHAUSTED and decision is Decision.AWAITS_BUILD
                 reasons = (Decision.HELD, Decision.GROUP_HELD, Decision.IN_RUN, letter.hold_reason)
                 assert decision in reasons or awaits_fix
-            else:
-                assert decision not in HOLDS
+            else:  # A reopened letter stays open, even without sends left.
+                assert decision not in HOLDS or (decision is Decision.EXHAUSTED and letter.decided_at)
+
+    @invariant()
+    def no_letter_exceeds_its_limit(self):
+        assert max(self.policy_sends.values(), default=0) <= MAX_RECOVERIES
 
     @invariant()
     def letter_that_could_repeat_work_has_a_warning(self):

@@ -4,11 +4,21 @@ import pytest
 from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
-from deadletters.lifecycle.rules import HELD, OPEN, Decision, Event
+from deadletters.lifecycle.rules import HELD, OPEN, Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryPolicy, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import (
+    DeadLetter,
+    Decision,
+    FailureGroup,
+    Note,
+    RecoveryPolicy,
+    RecoveryRun,
+    RecoveryStatus,
+    RunState,
+)
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
+from deadletters.triage.groups.refingerprint import update_groups
 from queues.db import fetch_value
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
@@ -16,6 +26,7 @@ from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
 from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
+from tests.support.waiting import MINUTE, pass_time
 
 pytestmark = pytest.mark.django_db
 
@@ -23,12 +34,14 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture
 def worker():
     RecoveryPolicy.objects.create(
-        name="Billing", source="billing", cause="imported", is_automatic=True, max_recoveries=3, cooldown_seconds=60
+        name="Billing", source="billing", cause="imported", max_recoveries=3, first_delay_seconds=60
     )
     return RemoteWorker()
 
 
 def recover_by_policy(letter):
+    update_groups()
+    pass_time(MINUTE)
     return fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk])
 
 
@@ -38,7 +51,7 @@ def test_no_letter_of_the_backup_is_sent(worker):
 
     assert shell.run("after-restore").code == 0
 
-    assert recover_by_policy(due) == "held"
+    assert recover_by_policy(due) == "restored"
     assert worker.claim() == []
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.HELD}
     assert {note.dead_letter for note in Note.objects.all()} == {due, queued}

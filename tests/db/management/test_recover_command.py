@@ -336,7 +336,7 @@ def test_documented_command_waits_for_the_error_to_clear(fail_messages):
     dispatch_runs(AMPLE_SECONDS)
 
     waiting = RecoveryRun.objects.get()
-    assert (waiting.is_waiting_for_canary, waiting.probe_count) == (True, 1)
+    assert (waiting.is_waiting_for_canary, waiting.canary_count) == (True, 1)
 
 
 @pytest.mark.parametrize("decision", ["hold", "give-up"])

@@ -37,7 +37,7 @@ def migrate():
 
 def add_letter(origin=None, **fields):
     """Import a letter that a policy would send, and change its stored values."""
-    RecoveryPolicy.objects.update(is_automatic=True, cooldown_seconds=0)
+    RecoveryPolicy.objects.update(mode="recover", first_delay_seconds=0)
     letter = RemoteWorker().fail()
     DeadLetter.objects.filter(pk=letter.pk).update(origin=letter.origin | (origin or {}), **fields)
     return letter
@@ -50,6 +50,7 @@ def add_old_group(**fields):
 
 
 def recover_by_policy(letter):
+    refingerprint.update_groups()
     return fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk])
 
 

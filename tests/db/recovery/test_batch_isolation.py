@@ -14,6 +14,7 @@ from tests.support.locking import run_concurrently
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts, reason_counts, start_run
 from tests.support.scheduling import create_due_letter, id_set, scan, scheduled_letter_ids
+from tests.support.waiting import settle
 
 pytestmark = pytest.mark.django_db
 
@@ -58,9 +59,10 @@ def test_scheduled_run_reports_a_rejected_letter(reject_one):
     DeadLetter.objects.update(next_recovery_at=timezone.now())
 
     scan()
-    dispatch_runs(AMPLE_SECONDS)
+    settle()
 
-    assert item_counts(RecoveryRun.objects.get().pk) == {"sent": 3, "skipped": 1}
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 1
+    assert reason_counts(RecoveryRun.objects.get().pk)["broken"] == 1
 
 
 def test_single_recovery_reports_a_rejected_letter(letter_ids, reject_one, sql):

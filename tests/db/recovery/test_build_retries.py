@@ -1,7 +1,5 @@
 """Build retries, from deployment to handler call."""
 
-import json
-
 import pytest
 
 from deadletters.models import (
@@ -136,21 +134,6 @@ def test_exhausted_letter_is_retried(errors, deploy, status):
 
     letter = DeadLetter.objects.get()
     assert (letter.recovery_status, letter.recovery_attempts) == (3, 99)
-
-
-def test_each_scheduled_recovery_counts_once(errors, deploy, sql):
-    dead_letter_messages(1)
-    attempt_counts = []
-    for _ in range(4):
-        attempt_counts.append(DeadLetter.objects.get().recovery_attempts)
-        DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING)
-        request = json.dumps([{"dead_letter_id": str(DeadLetter.objects.get().pk)}])
-        assert [
-            row["outcome"] for row in sql("SELECT * FROM deadletters_recover_batch(%s, 's', 'schedule')", request)
-        ] == ["sent"]
-        drain_inbox()
-
-    assert attempt_counts == [0, 1, 2, 3]
 
 
 def test_failed_build_retry_does_not_reset_recovery_attempts(errors, deploy):

@@ -57,10 +57,10 @@ def test_open_letter_from_an_old_build_is_eligible(group):
 
 def test_build_retry_follows_the_policy_for_the_type(group):
     create_group_letter()
-    RecoveryPolicy.objects.create(message_type="shop.*", is_automatic=False)
+    RecoveryPolicy.objects.create(message_type="shop.*", mode="manual")
     assert not is_retried(group)
 
-    RecoveryPolicy.objects.create(message_type=TYPE, source="wh_inbox", cause="attempts_exhausted")
+    RecoveryPolicy.objects.create(message_type=TYPE, source="wh_inbox", position=-1)
     assert is_retried(group)
 
 
@@ -157,7 +157,7 @@ def test_letter_with_a_manual_policy_is_ineligible(group):
     create_group_letter()
     assert is_retried(group)
 
-    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(is_automatic=False)
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(mode="manual")
     assert not is_retried(group)
 
 

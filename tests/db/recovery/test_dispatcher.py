@@ -12,6 +12,7 @@ from deadletters.base.filters.selection import Letters, Matching
 from deadletters.lifecycle.transitions import RecoverResult
 from deadletters.models import (
     DeadLetter,
+    Disposition,
     FailureGroup,
     GroupFingerprint,
     RecoveryItem,
@@ -43,6 +44,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 def test_automatic_run_starts_without_confirmation(shop):
     dead_letter_messages(2)
     shop.fix()
+    DeadLetter.objects.update(operator_disposition=Disposition.RETRY_NOW)
     letters = list(DeadLetter.objects.values_list("pk", flat=True))
     run_id = services.start_automatic(
         kind=RunKind.SCHEDULE, scope=Letters(ids=letters), plan=SINGLE_BATCH, by=Actor(name="schedule")
@@ -51,7 +53,6 @@ def test_automatic_run_starts_without_confirmation(shop):
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"recovered": 2}
-    assert set(DeadLetter.objects.values_list("recovery_attempts", flat=True)) == {1}
 
 
 def test_rate_limit(shop, other_operator):
@@ -236,6 +237,6 @@ def test_another_dispatcher_invalidates_cached_counts(shop, other_operator, monk
     first_cache, second_cache = {}, {}
 
     for cache in (first_cache, first_cache, second_cache, first_cache, second_cache):
-        dispatcher._dispatch_next(set(), cache)
+        dispatcher._dispatch_next([], cache)
 
     assert item_counts(run_id) == {"sent": 4, "waiting": 2}

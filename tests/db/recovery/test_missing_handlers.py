@@ -64,12 +64,12 @@ def test_ineligible_letter_is_not_recovered(source, model, fields):
     rollup.roll_up()
     assert model.objects.update(**fields)
 
-    assert missing_handlers.start_recovery() is None
+    assert missing_handlers.start_recovery() == 0
 
 
 def test_letter_that_a_policy_opts_out_is_not_recovered(source):
-    policy = RecoveryPolicy.objects.create(message_type=DeadLetter.objects.get().message_type, is_automatic=False)
-    assert missing_handlers.start_recovery() is None
+    policy = RecoveryPolicy.objects.create(message_type=DeadLetter.objects.get().message_type, mode="manual")
+    assert missing_handlers.start_recovery() == 0
 
     policy.delete()
     assert missing_handlers.start_recovery()

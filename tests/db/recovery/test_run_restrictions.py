@@ -11,7 +11,7 @@ from deadletters.audit.log import Actor
 from deadletters.base.filters.selection import Letters
 from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.policies import apply
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RunKind, RunState
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RunKind, RunState
 from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.recovery import dispatcher, services, store
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -24,6 +24,8 @@ from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.runs import ALL_LETTERS, dead_letter_messages, drain_inbox, item_counts, reason_counts
+from tests.support.scheduling import scan
+from tests.support.waiting import MINUTE, pass_time
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -45,10 +47,14 @@ def group(shop, monkeypatch):
 def start(kind, user, **options):
     """Start a run of all letters that sends one at a time."""
     plan = Plan(canary=0, in_flight=1, include_held=kind == "including held", **options)
-    if kind in (RunKind.SCHEDULE, RunKind.BUILD_RETRY):
+    if kind == RunKind.SCHEDULE:
+        DeadLetter.objects.update(next_recovery_at=timezone.now())
+        scan()
+        RecoveryRun.objects.update(plan=plan.as_json())
+        return RecoveryRun.objects.get().pk
+    if kind == RunKind.BUILD_RETRY:
         scope = Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True)))
-        build = "b2" if kind == RunKind.BUILD_RETRY else None
-        return services.start_automatic(kind=kind, scope=scope, plan=plan, by=Actor(name=kind), generation=build)
+        return services.start_automatic(kind=kind, scope=scope, plan=plan, by=Actor(name=kind), generation="b2")
     run_id = services.prepare(user=user, scope=ALL_LETTERS)
     if kind == "patched":
         services.set_patch(user=user, run_id=run_id, patch=Patch('[{"op": "replace", "path": "", "value": 99}]'))
@@ -80,7 +86,7 @@ def test_decision_on_the_group_stops_a_run_that_has_started(group, lead, kind, c
     change_group(group_id=group.pk, user=lead, changes=changes)
 
     assert finish(run_id) == {"recovered": 1, "skipped": 5}
-    assert reason_counts(run_id) == {reason: 5}
+    assert {code.removeprefix("group_") for code in reason_counts(run_id)} == {reason}
     assert DeadLetter.objects.filter(edited_version__isnull=False).count() == (kind == "patched")
 
 
@@ -120,7 +126,7 @@ def test_manual_run_overrides_an_earlier_mute_but_a_hold_only_on_request(group, 
 @pytest.mark.parametrize("kind", ["manual", "schedule"])
 def test_decision_for_other_sources_or_one_that_has_ended_stops_nothing(group, lead, kind):
     run_id = start(kind, lead)
-    change_group(group_id=group.pk, user=lead, changes=MUTE)
+    FailureGroup.objects.update(muted_at=timezone.now(), **MUTE)
     FailureGroup.objects.update(muted_sources=["wh_outbox"], held_at=timezone.now(), held_sources=["wh_outbox"], **HOLD)
     advance()
     FailureGroup.objects.update(muted_sources=None, muted_until=timezone.now())
@@ -146,13 +152,12 @@ def test_decision_survives_a_merge(group, shop, lead, changes, is_target):
 
 
 @pytest.mark.parametrize("kind", ["schedule", "build_retry"])
-def test_automatic_run_sends_only_requested_retries_once_the_policy_is_manual(group, lead, kind):
-    DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(operator_disposition=Disposition.RETRY_NOW)
+def test_automatic_run_sends_nothing_once_the_policy_is_manual(group, lead, kind):
     run_id = start(kind, lead)
-    RecoveryPolicy.objects.update(is_automatic=False)
+    RecoveryPolicy.objects.update(mode="manual")
 
-    assert finish(run_id) == {"recovered": 1, "skipped": 5}
-    assert reason_counts(run_id) == {"manual_policy": 5}
+    assert finish(run_id) == {"skipped": 6}
+    assert reason_counts(run_id) == {"manual": 6}
 
 
 @pytest.mark.parametrize("kind", ["manual", "patched"])
@@ -161,15 +166,13 @@ def test_held_letters_are_skipped_in_one_step_however_small_the_window(group, le
     change_group(group_id=group.pk, user=lead, changes=HOLD)
 
     for _ in ("start", "send"):
-        dispatcher._dispatch_next(set(), {})
+        dispatcher._dispatch_next([], {})
 
     assert item_counts(run_id) == {"skipped": 6}
 
 
-def test_mute_waits_for_the_step_that_is_sending(group, lead):
+def test_mute_waits_for_the_step_that_is_sending_and_takes_its_recovery_back(group, lead):
     run_id = start("schedule", lead)
-    for _ in ("select", "start"):
-        dispatcher._dispatch_next(set(), {})
     has_sent = threading.Event()
 
     def step():
@@ -181,11 +184,12 @@ def test_mute_waits_for_the_step_that_is_sending(group, lead):
     def mute():
         assert has_sent.wait(20)
         change_group(group_id=group.pk, user=lead, changes=MUTE)
-        assert InboxMessage.objects.count() == 1
 
     run_concurrently(step, mute)
 
-    assert finish(run_id) == {"recovered": 1, "skipped": 5}
+    assert not InboxMessage.objects.exists()
+    pass_time(MINUTE)
+    assert finish(run_id) == {"skipped": 6}
 
 
 @pytest.mark.parametrize("kind", ["manual", "patched"])

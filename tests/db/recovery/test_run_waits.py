@@ -139,13 +139,13 @@ def test_handler_that_breaks_after_the_canary_gets_one_window_beyond_the_failure
 
 @pytest.mark.slow
 @pytest.mark.essential
-def test_restart_shrinks_the_window_and_forgets_failures(start, shop):
+def test_opening_a_gate_shrinks_the_window_and_forgets_failures(start, shop):
     run_id = start(20, Plan(canary=2, stop_failures=3))
     advance()
     shop.fails = lambda payload: True
     drain_inbox()
 
-    store.update_run(run_id, restarted_at=Now())
+    store.update_run(run_id, opened_at=Now())
     dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"recovered": 2, "failed_again": 8, "sent": 2, "waiting": 8}

@@ -191,8 +191,8 @@ def test_pause_and_resume(shop, operator):
     dead_letter_messages(6)
     shop.fix()
     run_id = start_and_dispatch(operator, Plan(canary=2, ramp=0, in_flight=2))
-    services.pause(user=operator, run_id=run_id)
     drain_inbox()
+    services.pause(user=operator, run_id=run_id)
     dispatch_runs(AMPLE_SECONDS)
     assert item_counts(run_id) == {"recovered": 2, "waiting": 4}
 

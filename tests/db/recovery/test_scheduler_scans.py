@@ -9,11 +9,16 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.lifecycle.policies import apply
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryRun, RecoveryStatus
 from deadletters.recovery import scheduler
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
+from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.locking import run_concurrently
+from tests.support.runs import dead_letter_messages, drain_inbox
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
+from tests.support.waiting import create_policy, settle
 
 pytestmark = pytest.mark.django_db
 
@@ -55,20 +60,31 @@ def test_scan_stops_at_its_time_limit(monkeypatch):
     assert scheduler.recover_due(seconds=0) == scheduler.ScanResult(scanned=2, has_more=True)
     assert scan() == 3
 
-    assert [len(entry) for entry in scheduled_letter_ids()] == [2, 2, 1]
-    assert set.union(*scheduled_letter_ids()) == id_set(*letters)
+    assert scheduled_letter_ids() == [id_set(*letters)]
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_scans_schedule_each_letter_once():
-    letters = [create_due_letter() for _ in range(40)]
+def test_two_schedulers_send_each_letter_once(shop):
+    create_policy(first_delay_seconds=0)
+    dead_letter_messages(20)
+    rollup.roll_up()  # A scan that overtakes the other's roll-up would postpone the letters.
 
-    run_concurrently(scan, scan)
-    scan()
+    def schedule():
+        scan()
+        dispatch_runs(AMPLE_SECONDS)
 
-    batches = scheduled_letter_ids()
-    assert sum(map(len, batches)) == 40
-    assert set.union(*batches) == id_set(*letters)
+    run_concurrently(schedule, schedule)
+    schedule()
+    assert InboxMessage.objects.count() == 1
+
+    shop.fix()
+    for _ in range(5):
+        drain_inbox()
+        run_concurrently(schedule, schedule)
+    settle()
+
+    assert sorted(shop.payloads) == list(range(20))
+    assert RecoveryRun.objects.count() == 1
 
 
 @pytest.mark.django_db(transaction=True)

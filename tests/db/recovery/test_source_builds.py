@@ -333,7 +333,7 @@ def test_failure_on_a_build_in_its_rollout_ends_no_mute():
 
 def test_policy_resumes_as_soon_as_the_mute_ends():
     RecoveryPolicy.objects.create(
-        name="All", source="billing", cause="imported", is_automatic=True, max_recoveries=3, cooldown_seconds=0
+        name="All", source="billing", cause="imported", mode="recover", max_recoveries=3, first_delay_seconds=0
     )
     letter = fail("billing", "1.1")
     triage({"muted_until_generation": "1.2"})
@@ -344,7 +344,7 @@ def test_policy_resumes_as_soon_as_the_mute_ends():
     assert letter.next_recovery_at <= timezone.now()
 
 
-def test_letter_awaits_its_fix_until_the_run_exists(monkeypatch):
+def test_letter_awaits_its_fix_until_the_run_has_selected_it(monkeypatch):
     stop_old = roll_out("billing", "1.1")
     letter = fail("billing", "1.1")
     triage(FIXED)
@@ -360,6 +360,9 @@ def test_letter_awaits_its_fix_until_the_run_exists(monkeypatch):
     assert awaits_fix(letter), "after the rollout"
 
     assert builds.check() == 1
+    assert awaits_fix(letter), "before the snapshot"
+
+    dispatch_runs(AMPLE_SECONDS)
     assert not awaits_fix(letter)
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from deadletters.base.filters.selection import Letters
 from deadletters.lifecycle.transitions import recover
-from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus, RunState
-from deadletters.recovery import services, timeouts
+from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryRun, RecoveryStatus, RunState
+from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
@@ -153,8 +153,8 @@ def test_sweep_withdraws_blocked_items_of_a_paused_run(source, operator):
     run_id = start_run(operator, Letters(ids=create_stream(source, length=2, moved=[2])))
     fail_on(source, 1)
     dispatch_runs(AMPLE_SECONDS)
-    services.pause(user=operator, run_id=run_id)
     source.drain()
+    RecoveryRun.objects.update(state=RunState.PAUSED)  # As if the failure had come too late for Pause.
 
     assert timeouts.sweep() == 1
     assert (reason_counts(run_id), source.rows()) == ({"stream_blocked": 1}, [])

@@ -11,10 +11,11 @@ from deadletters.audit.log import Actor
 from deadletters.base.filters.selection import Letters
 from deadletters.lifecycle import transitions
 from deadletters.lifecycle.policies.apply import process_updates
-from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, Decision, Event
+from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, Event
 from deadletters.lifecycle.transitions import apply_event, recover
 from deadletters.models import (
     DeadLetter,
+    Decision,
     Disposition,
     FailureGroup,
     OperatorAction,
@@ -188,27 +189,22 @@ def test_finished_run_withdraws_the_messages_of_its_timed_out_items(work, operat
     assert (get_run(run_id).state, reason_counts(run_id), work.rows()) == (RunState.FINISHED, {"withdrawn": 1}, [])
 
 
-@pytest.mark.parametrize(("kind", "hold_reason"), [(RunKind.SCHEDULE, None), (RunKind.BUILD_RETRY, Decision.EXHAUSTED)])
-def test_stop_refunds_an_automatic_recovery(operator, kind, hold_reason):
+def test_stopped_build_retry_is_not_used_up(operator):
     RecoveryPolicy.objects.create(
-        name="Billing", source="billing", cause="imported", is_automatic=True, max_recoveries=1, cooldown_seconds=0
+        name="Billing", source="billing", cause="imported", mode="recover", max_recoveries=1, first_delay_seconds=0
     )
     letter = RemoteWorker().fail()
-    if hold_reason:
-        apply_event([letter.pk], Event.HOLD, hold_reason)
+    apply_event([letter.pk], Event.HOLD, Decision.EXHAUSTED)
     run_id = services.start_automatic(
-        kind=kind, scope=Letters(ids=[letter.pk]), plan=SINGLE_BATCH, by=Actor(name="x"), generation="2"
+        kind=RunKind.BUILD_RETRY, scope=Letters(ids=[letter.pk]), plan=SINGLE_BATCH, by=Actor(name="x"), generation="2"
     )
     dispatch_runs(AMPLE_SECONDS)
-    assert refreshed(letter).recovery_attempts or letter.retried_on_generations
+    assert refreshed(letter).retried_on_generations
 
     services.stop(user=operator, run_id=run_id)
 
-    assert (refreshed(letter).recovery_attempts, letter.retried_on_generations, letter.hold_reason) == (
-        0,
-        [],
-        hold_reason,
-    )
+    assert refreshed(letter).retried_on_generations == []
+    assert letter.hold_reason == Decision.EXHAUSTED
     assert not DeadLetter.objects.filter(next_recovery_at__lte=Now()).exists()
 
 

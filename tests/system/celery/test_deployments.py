@@ -18,6 +18,7 @@ from deadletters.triage.letters import services
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.programs import skip_or_fail
+from tests.support.waiting import MINUTE, pass_time
 from tests.support.workers import ROOT, eventually
 from tests.system.celery.setups import Setup
 
@@ -212,9 +213,7 @@ def test_no_route_or_option_of_the_first_release_is_a_dead_end(deploy, user, set
 
 @pytest.mark.parametrize("setup", [HTTP, DIRECT], ids=str)
 def test_calls_of_a_sender_that_was_deployed_first_are_recovered_as_it_meant_them(deploy, user, setup):
-    RecoveryPolicy.objects.create(
-        name="Once", message_type="extended", cause="imported", is_automatic=True, max_recoveries=1, cooldown_seconds=0
-    )
+    RecoveryPolicy.objects.create(name="Twice", message_type="extended", max_recoveries=2, first_delay_seconds=0)
     deployment = deploy(setup, has_routes=True)
     fail(deployment, [], keyword=signature("extended", [7], {"news": True}), position=signature("inserted", [7, "ch"]))
 
@@ -226,6 +225,7 @@ def test_calls_of_a_sender_that_was_deployed_first_are_recovered_as_it_meant_the
         return get_letters()["keyword"]
 
     eventually(lambda: apply_policy().hold_reason == "needs_build", "the old worker refuses")
+    pass_time(MINUTE)
     deployment.upgrade()
     deployment.fix()
 

@@ -2,20 +2,19 @@
 
 import socket
 from collections import Counter
-from datetime import timedelta
 
 import pytest
+from django.db.models import F
 
 from deadletters import bootstrap, tasks
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.models import DeadLetter, RecoveryStatus
-from queues.core.outcomes import Cause
+from deadletters.models import Alert, AlertRule, DeadLetter, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.upkeep import periodic
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 from tests.support.notifications import receive_mail, receive_webhooks
-from tests.support.waiting import create_waiting_policy, pass_time
+from tests.support.waiting import MINUTE, create_policy, pass_time
 from tests.support.workers import TIMEOUT, eventually
 from tests.system.celery.setups import Setup
 
@@ -33,6 +32,14 @@ def run_periodic_work():
         assert not run.result(TIMEOUT)
     drain(OUTBOX)
     return was_idle and not recovering.exists()
+
+
+def pass_minute():
+    """Move the alerts' times too. Otherwise the letters would move out of the period that a rule reads."""
+    pass_time(MINUTE)
+    AlertRule.objects.update(created_at=F("created_at") - MINUTE)
+    names = ("read_until", "started_at", "failed_at", "last_seen_at", "due_at")
+    Alert.objects.update(**{name: F(name) - MINUTE for name in names})
 
 
 class Night:
@@ -63,17 +70,17 @@ class Night:
         eventually(run_periodic_work, "every recovery has an outcome")
 
     def kill_worker_before_it_sends(self, name):
-        """Kill the worker while a new task and a probe wait for the server's greeting."""
+        """Kill the worker while a new task and a canary wait for the server's greeting."""
         with socket.create_server(("127.0.0.1", self.port)) as server:
             server.settimeout(TIMEOUT)
             self.send(MAIL_TASK, name)
-            pass_time(timedelta(minutes=1))
+            pass_minute()
             run_periodic_work()
             with server.accept()[0], server.accept()[0]:
                 self.wait_for_deliveries("acknowledged")
                 self.deployment.kill_worker()
         self.deployment.restart_worker()
-        # An alert reports a move only for letters that it has counted, and the next probe moves one of these two.
+        # An alert reports a move only for letters that it has counted, and the next canary moves one of these two.
         deaths = DeadLetter.objects.filter(source_reason=SourceReason.WORKER_DIED)
         eventually(lambda: deaths.count() == 2, "both deaths are stored")
         tasks.roll_up_counts()
@@ -83,7 +90,7 @@ class Night:
         """Return the recipients of the mails that arrive."""
         with receive_mail(self.port) as (_url, mails):
             for _ in range(MINUTES_TO_FINISH):
-                pass_time(timedelta(minutes=1))
+                pass_minute()
                 self.settle()
         return sorted(mail["To"].partition("@")[0] for mail in mails)
 
@@ -113,14 +120,7 @@ def night(deploy, settings, dashboard_url):
 
 
 def test_two_outages_are_announced_and_finished_without_a_person(night):
-    create_waiting_policy(
-        source="shop",
-        message_type=MAIL_TASK,
-        cause=Cause.IMPORTED,
-        error_class="ConnectionRefusedError",
-        is_safe_to_repeat=True,
-        max_recoveries=3,
-    )
+    create_policy(source="shop", message_type=MAIL_TASK, error_class="ConnectionRefusedError", mode=PolicyMode.REPEAT)
 
     night.send(MAIL_TASK, "ada", "ben", "cleo")
     night.send(PAYMENT_TASK, "payer")
@@ -139,7 +139,7 @@ def test_two_outages_are_announced_and_finished_without_a_person(night):
     night.settle()
     night.kill_worker_before_it_sends("hana")
     night.settle()
-    # The worker's death is another group, to which the probe's letter has moved.
+    # The worker's death is another group, to which the canary's letter has moved.
     assert night.take_notifications(1) == [("New error", MAIL_TASK)]
     assert night.end_outage() == ["dan", "eva", "finn", "gus", "hana"]
     assert night.take_notifications(2) == [("Ended", MAIL_TASK), ("Finished", MAIL_TASK)]

@@ -73,7 +73,7 @@ def recover(user):
 
 @pytest.fixture
 def worker():
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover")
     worker = RemoteWorker()
     worker.beat()
     return worker

@@ -17,10 +17,10 @@ from deadletters.connectors import SourceKind
 from deadletters.lifecycle.policies.apply import process_updates
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.simulate import Effect, PolicyChange, apply_change, simulate
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, RecoveryStatus, SourceToken
+from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryPolicy, RecoveryStatus, SourceToken
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
+from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters import services
 from deadletters.triage.letters.services import bulk
 from queues.db import fetch_value
@@ -34,6 +34,7 @@ from tests.support.html import get_text, select
 from tests.support.protocol import RemoteWorker, check_workers, failure
 from tests.support.runs import start_run
 from tests.support.scheduling import refreshed
+from tests.support.waiting import MINUTE, pass_time
 
 pytestmark = pytest.mark.django_db
 
@@ -56,9 +57,8 @@ def allow(pattern, **fields):
     defaults = {
         "source": "billing",
         "cause": "imported",
-        "is_automatic": True,
         "max_recoveries": 3,
-        "cooldown_seconds": 60,
+        "first_delay_seconds": 60,
     }
     return RecoveryPolicy.objects.create(name=f"For {pattern}", message_type=pattern, **defaults | fields)
 
@@ -74,17 +74,19 @@ def task(name="mail.send", task_id="1", **workflow):
 
 
 def get_decision(letter):
-    return decide([letter.pk], now=timezone.now())[letter.pk].decision
+    return decide([letter.pk], now=timezone.now(), reschedule=True)[letter.pk].decision
 
 
 def recover_by_policy(letter):
+    update_groups()
+    pass_time(MINUTE)
     return fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk])
 
 
 def test_letter_has_the_name_in_its_message(worker):
     letter = worker.fail(**task("billing.refund"))
 
-    assert (letter.message_type, recover_by_policy(letter)) == ("billing.refund", "manual_policy")
+    assert (letter.message_type, recover_by_policy(letter)) == ("billing.refund", "manual")
 
 
 def test_lost_task_has_the_name_in_its_message(worker):
@@ -134,7 +136,7 @@ def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
     assert recover_by_policy(letter) == "linked_task"
 
     change = PolicyChange(before=None, after=allow("billing.*"))
-    assert simulate(change).counts == {Effect.LATER: 1}
+    assert simulate(change).counts == {Effect.DUE: 1}
     apply_change(change)
     process_updates(seconds=AMPLE_SECONDS)
     assert refreshed(letter).next_recovery_at
@@ -199,7 +201,7 @@ def test_pickle_is_marked_and_needs_a_policy_for_every_task(worker, signed_in, l
     allow("")
     assert get_decision(letter) is Decision.SCHEDULED
 
-    allow("*.refund", is_automatic=False)
+    allow("*.refund", mode="manual", position=-1)
     assert get_decision(letter) is Decision.LINKED_TASK
 
 

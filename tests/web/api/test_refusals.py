@@ -9,13 +9,14 @@ from django.utils import timezone
 
 from deadletters.contents.payloads.secrets import hide_secrets
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.lifecycle.rules import Decision
 from deadletters.models import (
     DeadLetter,
+    Decision,
     Disposition,
     FailureGroup,
     OperatorAction,
     RecoveryPolicy,
+    RecoveryRun,
     RecoveryStatus,
     SourceWorker,
 )
@@ -58,7 +59,7 @@ def claim(worker, letter):
 
 @pytest.mark.parametrize("report", REPORTS)
 def test_refused_letter_keeps_its_failure_and_waits_for_an_operator(worker, report):
-    RecoveryPolicy.objects.create(name="All", source="billing", cause="imported", is_automatic=True, max_recoveries=5)
+    RecoveryPolicy.objects.create(name="All", source="billing", cause="imported", max_recoveries=5)
     letter = worker.fail(source_reason="task_raised")
     before = DeadLetter.objects.values(*FAILURE).get()
 
@@ -70,7 +71,7 @@ def test_refused_letter_keeps_its_failure_and_waits_for_an_operator(worker, repo
     assert (letter.recovery_status, letter.refusal, letter.get_warnings()) == (RecoveryStatus.HELD, TEXT, [])
     assert (letter.next_recovery_at, OutboxMessage.objects.count()) == (None, 0)
     assert decide([letter.pk], now=timezone.now() + timedelta(days=2))[letter.pk].decision is Decision.REFUSED
-    assert fetch_value("SELECT recover_dead_letter(%s, 'test', true)", [letter.pk]) == "held"
+    assert fetch_value("SELECT recover_dead_letter(%s, 'test', true)", [letter.pk]) == "refused"
 
     letter = worker.fail(token=claim(worker, letter)["token"])
     assert (letter.refusal, letter.next_recovery_at is None) == ("", False)
@@ -104,9 +105,7 @@ def test_page_shows_the_refusal_without_secrets(worker, client):
 
 @pytest.fixture
 def policy():
-    RecoveryPolicy.objects.create(
-        name="Once", source="billing", cause="imported", is_automatic=True, max_recoveries=1, cooldown_seconds=0
-    )
+    RecoveryPolicy.objects.create(name="At once", source="billing", cause="imported", first_delay_seconds=0)
 
 
 def deploy(build, *, is_rolling=False):
@@ -119,6 +118,7 @@ def deploy(build, *, is_rolling=False):
 
 def claim_automatic(worker):
     builds.check()
+    RecoveryRun.objects.update(next_canary_at=None)
     scheduler.recover_due(seconds=AMPLE_SECONDS)
     dispatch_runs(AMPLE_SECONDS)
     return worker.claim()
@@ -144,6 +144,16 @@ def test_policy_recovers_a_refused_letter_once_the_old_build_has_gone(policy, fi
 
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
     assert OperatorAction.objects.get(action="release_refused").actor == "build 2"
+
+
+def test_refused_send_counts_against_the_limit(policy):
+    RecoveryPolicy.objects.update(max_recoveries=1)
+    old = deploy("1")
+    old.fail(build="1")
+    refuse(old, *claim_automatic(old))
+
+    assert not claim_automatic(deploy("2"))
+    assert DeadLetter.objects.get().hold_reason == "exhausted"
 
 
 @pytest.mark.parametrize(("names", "expected"), [("112120", [1, 0, 1, 0, 0, 1]), ([""] * 5, [1, 1, 1, 1, 0])])

@@ -7,6 +7,7 @@ from functools import partial
 from uuid import uuid4
 
 import pytest
+from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils import timezone
 
@@ -14,7 +15,7 @@ from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote import claims, services
 from deadletters.lifecycle.rules import OUTCOME_TIMEOUT
-from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryStatus, RunKind
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
@@ -142,8 +143,10 @@ def test_recovery_waits_for_the_workers_of_its_broker(worker, colleague):
 
 def test_build_retry_is_claimed_only_by_its_build(worker, colleague):
     colleague.beat(build="v2")
-    request = f'[{{"dead_letter_id": "{worker.fail().pk}"}}]'
-    RecoveryPolicy.objects.update(is_automatic=True)
+    RecoveryPolicy.objects.update(mode="recover")
+    letter = worker.fail()
+    run = create_run([letter], kind=RunKind.BUILD_RETRY, generation="v2", state="running", starts_at=Now())
+    request = f'[{{"dead_letter_id": "{letter.pk}", "run_id": "{run.pk}"}}]'
     fetch_all("SELECT deadletters_recover_batch(%s, 'test', 'build_retry', 'v2')", [request])
 
     assert len(worker.claim()) == 0

@@ -135,6 +135,9 @@ NEEDED_PERMISSIONS = {
     "bulk_apply": (permissions.TRIAGE,),
     "run_destination": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
     "run_patch": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
+    "policy_add": (permissions.ADD_POLICY, permissions.RECOVER),
+    **dict.fromkeys(["policy_edit", "policy_move"], (permissions.CHANGE_POLICY, permissions.RECOVER)),
+    "policy_delete": (permissions.DELETE_POLICY, permissions.RECOVER),
 }
 """What the sample request needs, for URLs where that is not simply the one permission of their access rule."""
 

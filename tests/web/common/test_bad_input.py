@@ -73,6 +73,7 @@ FILTERS = {
     "message_list": InboxFilter,
 }
 PARAMETERS = {
+    "policy_add": ["group", "source"],
     "search": ["q"],
     "letter_list": ["search"],
     "letter_detail": ["in", "before"],

@@ -73,6 +73,10 @@ def delete_policy_in_admin(_api, page, _tmp_path):
     return lambda: page.post(admin_url(RecoveryPolicy, "delete", policy.pk), {"post": "yes"})
 
 
+def delete_policy_on_page(_api, page, _tmp_path):
+    return lambda: page.post(get_url("policy_delete", RecoveryPolicy.objects.get(name="validation error")))
+
+
 @pytest.mark.sweep
 @pytest.mark.parametrize(
     "prepare",
@@ -87,6 +91,7 @@ def delete_policy_in_admin(_api, page, _tmp_path):
         edit_and_recover_in_cli,
         retry_destination,
         delete_policy_in_admin,
+        delete_policy_on_page,
     ],
 )
 def test_request_changes_nothing_until_the_user_may_recover(signed_in, tmp_path, prepare):
@@ -96,12 +101,12 @@ def test_request_changes_nothing_until_the_user_may_recover(signed_in, tmp_path,
     recover = Permission.objects.get(codename=permissions.RECOVER.partition(".")[2])
     api.user.user_permissions.set(Permission.objects.exclude(pk=recover.pk))
     request = prepare(api, signed_in(api.user), tmp_path)
-    before = (table_checksums(), RecoveryPolicy.objects.count())
+    before = table_checksums()
 
     result = request()
 
     assert getattr(result, "status_code", None) == 403 or permissions.RECOVER in result.err
-    assert (table_checksums(), RecoveryPolicy.objects.count()) == before
+    assert table_checksums() == before
     api.user.user_permissions.add(recover)
     request()
-    assert (table_checksums(), RecoveryPolicy.objects.count()) != before
+    assert table_checksums() != before

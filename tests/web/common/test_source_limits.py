@@ -52,6 +52,7 @@ from tests.support.api import APIClient
 from tests.support.changes import table_checksums
 from tests.support.factories import create_build, create_letter, create_run, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
+from tests.support.policy_forms import submit
 from tests.support.protocol import RemoteWorker
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
@@ -247,17 +248,11 @@ def test_admin_adds_only_rows_of_own_sources(signed_in, member, settings):
     assert [add(AlertRule, **rule, source=source) for source in ("", OUTBOX, INBOX)] == [403, 403, 302]
     url = admin_url(AlertRule, "change", AlertRule.objects.get().pk)
     assert client.post(url, {**rule, "source": ""}).status_code == 403
-    policy = {
-        "name": "ours",
-        "message_type": "shop.*",
-        "max_recoveries": 0,
-        "cooldown_seconds": 0,
-        "exhausted_action": "hold",
-    }
+    policy = {"name": "ours", "mode": "manual", "max_recoveries": 0, "first_delay_seconds": 0}
     assert [add(RecoveryPolicy, **policy, source=source) for source in ("", OUTBOX, INBOX)] == [403, 403, 302]
     policy_id = RecoveryPolicy.objects.get(name="ours").pk
     url = admin_url(RecoveryPolicy, "change", policy_id)
-    assert [client.post(url, {**policy, "source": source}).status_code for source in ("", INBOX)] == [403, 302]
+    assert [submit(client, url, **policy, source=source).status_code for source in ("", INBOX)] == [403, 302]
     assert client.post(admin_url(RecoveryPolicy, "delete", policy_id), {"post": "yes"}).status_code == 302
 
 

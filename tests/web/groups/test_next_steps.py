@@ -39,7 +39,7 @@ def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
         message_type="billing.*",
         cause="imported",
         max_recoveries=3,
-        cooldown_seconds=3_600,
+        first_delay_seconds=3_600,
     )
     scheduled = [worker.fail(id="first"), worker.fail(id="second", type="billing.refund")]
     warned = worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
@@ -65,7 +65,7 @@ def test_steps_cover_only_the_chosen_source(page):
 def test_letters_in_a_run_lead_to_it(page):
     letter = create_letter()
     update_groups()
-    run = create_run([refreshed(letter)], state=RunState.RUNNING)
+    run = create_run([refreshed(letter)], state=RunState.RUNNING, starts_at=letter.dead_lettered_at)
 
     assert get_links(open_group(page), "#next .automatic a") == [run.get_absolute_url()]
 

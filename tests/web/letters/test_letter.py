@@ -199,7 +199,7 @@ def test_next_retry_is_explained(page, fields, state):
 
 
 def test_next_retry_names_the_policy(page):
-    RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", is_automatic=False)
+    RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", mode="manual")
 
     for message_type, name in (("billing.charge", "Never billing"), ("mail.send", "any other reason")):
         response = open_letter(page, create_grouped_letter(message_type=message_type, next_recovery_at=NOON))
@@ -226,7 +226,7 @@ def test_held_group_prevents_the_next_retry(page):
 
 def test_letter_waiting_in_a_run_links_to_it(page):
     letter = create_letter()
-    run = create_run([letter], state=RunState.RUNNING, started_at=NOON)
+    run = create_run([letter], state=RunState.RUNNING, starts_at=NOON, started_at=NOON)
 
     response = open_letter(page, letter)
 

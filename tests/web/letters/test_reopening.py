@@ -11,8 +11,8 @@ from django.utils import timezone
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
-from deadletters.lifecycle.rules import HELD, OPEN, RECOVERED, RECOVERING, Decision
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun
+from deadletters.lifecycle.rules import HELD, OPEN, RECOVERED, RECOVERING
+from deadletters.models import DeadLetter, Decision, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.letter_waits import get_wait
@@ -154,7 +154,7 @@ def test_letter_that_cannot_run_again_is_not_reopened(page, operator, columns):
 
 
 def test_policy_does_not_send_a_reopened_letter_after_its_release(worker, letter, operator, token):
-    RecoveryPolicy.objects.create(name="All", source="billing", cause="imported", is_automatic=True, max_recoveries=5)
+    RecoveryPolicy.objects.create(name="All", source="billing", cause="imported", max_recoveries=5)
     letter.tokens.all().delete()  # As if another delivery had closed the letter.
     reopen(letter, operator)
     services.change_letter(dead_letter_id=letter.pk, user=operator, action="release")

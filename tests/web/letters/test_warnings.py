@@ -12,9 +12,9 @@ from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors import Batch, ConnectorError
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.lifecycle.policies.decisions import apply_policies
-from deadletters.lifecycle.rules import Decision
 from deadletters.models import (
     DeadLetter,
+    Decision,
     FailureGroup,
     RecoveryPolicy,
     RecoveryRun,
@@ -123,7 +123,7 @@ def failed_again_without_a_warning(memory, user):
     ],
 )
 def test_only_a_letter_without_warnings_is_recovered_automatically(memory, operator, create):
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
     letter = create(memory, operator)
     is_automatic = create is failed_again_without_a_warning
     refingerprint.update_groups()
@@ -341,8 +341,8 @@ def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, 
 
 
 @pytest.mark.parametrize("error", [Terminal, ConnectorError, NotReady])
-def test_policy_repeats_an_undeliverable_recovery_but_not_a_refused_one(memory, operator, error):
-    RecoveryPolicy.objects.update(is_automatic=True, max_recoveries=3)
+def test_policy_sends_an_undeliverable_recovery_again_but_not_a_refused_one(memory, operator, error):
+    RecoveryPolicy.objects.update(mode="recover", max_recoveries=3)
     memory.error = error("refused")
     letter = recover_and_drain(memory.add(), operator)
     for _ in range(3):
@@ -363,7 +363,7 @@ def test_policy_repeats_an_undeliverable_recovery_but_not_a_refused_one(memory, 
 @pytest.mark.parametrize("has_receipts", [False, True])
 @pytest.mark.parametrize("way", ["policy", "letter", "run", "skip_warned"])
 def test_notice_is_shown_and_blocks_nothing(memory, has_receipts, way):
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
     memory.sends_receipts = has_receipts
     letter = memory.add(warnings=[LetterWarning(WarningCode.MAY_NOT_RETURN, WARNING)])
     (details,) = APIClient("Viewers").get(f"letters/{letter.pk}/").json()["warning_details"]
@@ -380,7 +380,7 @@ def test_notice_is_shown_and_blocks_nothing(memory, has_receipts, way):
 
 
 def test_silent_recovery_with_a_notice_is_held(memory, operator):
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
     memory.sends_receipts = True
     recover_and_drain(memory.add(warnings=[LetterWarning(WarningCode.MAY_NOT_RETURN, WARNING)]), operator)
     DeadLetter.objects.update(last_recovery_at=Now() - timedelta(days=1), redelivered_at=Now() - timedelta(days=1))

@@ -11,7 +11,7 @@ from django.utils import timezone
 from deadletters.base.filters.selection import Letters
 from deadletters.common import typed_json
 from deadletters.connectors.remote import claims
-from deadletters.lifecycle.rules import MAX_RETRY_DELAY, OPEN
+from deadletters.lifecycle.rules import MAX_RETRY_DELAY
 from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import services, timeouts, waits
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -140,7 +140,7 @@ def test_only_the_latest_recovery_ends_a_hold_and_its_due_time_is_bounded(worker
     assert time_out(timezone.now() + MAX_RETRY_DELAY + HOUR) == 1
 
 
-@pytest.mark.parametrize("options", [{"canary": 1}, {"wait_seconds": 86_400}, {"canary": 0, "in_flight": 1}])
+@pytest.mark.parametrize("options", [{"canary": 1}, {"canary": 0, "in_flight": 1}])
 def test_retrying_canary_is_not_replaced(worker, start, options):
     run = start(fail_task(worker), fail_task(worker), **options)
     (recovery,) = worker.claim()
@@ -290,18 +290,17 @@ def test_run_counts_scheduled_tasks_and_can_send_them_now(worker, operator, clie
     assert (len(worker.claim()), RecoveryItem.objects.filter(delayed_until=None).count()) == (2, 2)
 
 
-@pytest.mark.parametrize(("hours", "sent"), [(-1, 2), (1, 2), (9, 1)])
-def test_probe_that_waits_for_its_eta_gives_way_to_a_letter_that_is_due_sooner(worker, hours, sent):
-    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, waits_for_canary=True)
-    for delay in (5, hours):
-        fail_task(worker, (timezone.now() + delay * HOUR).isoformat())
-        rollup.roll_up()
-        DeadLetter.objects.filter(recovery_status=OPEN).update(next_recovery_at=timezone.now() - HOUR)
+def test_policy_sends_a_task_that_is_due_before_one_that_waits_for_its_eta(worker):
+    RecoveryPolicy.objects.create(source="billing", cause="imported")
+    fail_task(worker, ETA)
+    due = fail_task(worker)
+    rollup.roll_up()
+    for _ in range(2):
+        waiting.pass_time(HOUR / 30)
         scan()
-        waiting.pass_time(HOUR / 60)
         dispatch_runs(AMPLE_SECONDS)
 
-    assert item_counts(RecoveryRun.objects.get().pk)["sent"] == sent
+    assert [item.dead_letter_id for item in RecoveryItem.objects.filter(state="sent")] == [due.pk]
 
 
 def test_run_that_stops_by_itself_withdraws_the_tasks_that_wait_for_their_eta(worker, start):

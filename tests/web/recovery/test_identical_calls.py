@@ -14,6 +14,7 @@ from deadletters.audit.log import Actor
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
 from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.policies.decisions import decide
 from deadletters.models import (
     DeadLetter,
     Occurrence,
@@ -194,7 +195,7 @@ def test_patched_letters_are_still_the_same_call(worker, plan, rounds):
 def test_scheduled_runs_take_turns_and_continue_after_a_failure(worker):
     for letter in add(worker, "abc"):
         triage(letter, "retry_now")
-        scheduler.start_run([letter.pk], timezone.now() - timedelta(minutes=1))
+        scheduler.process_letters([letter.pk], timezone.now())
 
     assert sorted(finish(worker, failing="ab")) == ["a", "b", "c"]
 
@@ -288,7 +289,7 @@ def test_a_letter_is_not_recovered_on_its_own_while_a_run_sends_its_call(page, w
     assert letter_services.recover(dead_letter_id=second.pk, user=operator).is_sent
 
 
-def test_the_newest_can_be_a_slow_probe(worker, operator):
+def test_the_newest_can_be_a_slow_canary(worker, operator):
     add(worker, "ab")
     start_run(operator, LETTERS, Plan(duplicates="newest", wait_seconds=86_400))
     (recovery,) = publish(worker)
@@ -316,7 +317,7 @@ def test_sending_only_the_newest_is_refused_without_calls_or_receipts(page, sett
     assert bool(select(page.get(run.get_absolute_url()), "[data-no-receipts]")) is is_call
 
 
-def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worker, operator):
+def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_send(worker, operator):
     add(worker, "ab"), add(worker, "x", args=[1]), add(worker, "z", args=[2])
     run_id = start_run(operator, LETTERS, Plan(wait_seconds=86_400, stop_failures=1))
     worker.send(receipt(publish(worker)[0]["token"]))
@@ -368,13 +369,13 @@ def test_no_policy_takes_the_others_until_the_run_is_stopped_and_then_they_stay_
     older, _ = add(worker, "ab")
     run_id = start_run(operator, LETTERS, NEWEST)
     (recovery,) = publish(worker)
-    assert scheduler.postpone_letters_in_runs([older.pk], timezone.now()) == []
+    assert decide([older.pk], now=timezone.now())[older.pk].run_id == run_id
 
     services.stop(user=operator, run_id=run_id)
     worker.send(receipt(recovery["token"]))
 
     assert (finish(worker), get_statuses()) == ([], [OPEN, RECOVERED])
-    assert scheduler.postpone_letters_in_runs([older.pk], timezone.now()) == [older.pk]
+    assert decide([older.pk], now=timezone.now())[older.pk].run_id is None
 
 
 @pytest.mark.parametrize(("include_held", "last_two"), [(False, [RECOVERED, HELD]), (True, [GIVEN_UP, RECOVERED])])

@@ -11,7 +11,7 @@ from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING, RESENT_WA
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
-from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -40,8 +40,8 @@ def worker(db):
 
 def fail_recoveries(worker, **fields):
     """Let the run take its next step, fail the recoveries that it sends, and return them."""
-    RecoveryRun.objects.exclude(next_probe_at=None).update(next_probe_at=Now())
-    DeadLetter.objects.filter(repeat_count__gt=0).update(last_recovery_at=Now() - timedelta(minutes=10))
+    RecoveryRun.objects.exclude(next_canary_at=None).update(next_canary_at=Now())
+    RecoveryItem.objects.filter(state__startswith="failed").update(ended_at=Now() - timedelta(minutes=10))
     dispatch_runs(AMPLE_SECONDS)
     recoveries = worker.claim()
     for recovery in recoveries:
@@ -67,7 +67,7 @@ def test_a_logged_error_fails_the_canary(worker, operator, fields, accepts, stat
 
 
 @pytest.mark.parametrize(("include_held", "sent"), [(False, 0), (True, 1)])
-def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page, worker, operator, include_held, sent):
+def test_the_next_run_sends_a_held_task_only_if_it_includes_held_letters(page, worker, operator, include_held, sent):
     worker.fail()
     start_run(operator, LETTERS)
     fail_recoveries(worker, **NOT_OPTED_IN)
@@ -81,10 +81,10 @@ def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page,
 
 
 @pytest.mark.parametrize(
-    ("first", "later", "skip_warned", "probes"),
+    ("first", "later", "skip_warned", "sends"),
     [
         (OPTED_IN, OPTED_IN, False, 3),
-        ({}, OPTED_IN, False, 3),
+        ({}, OPTED_IN, False, 1),
         (EXCEPTION, EXCEPTION, False, 3),
         ({"error": "OSError"}, EXCEPTION, False, 1),
         (EXCEPTION, EXCEPTION | {"error": "KeyError"}, False, 1),
@@ -94,11 +94,11 @@ def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page,
         (NOT_OPTED_IN, NOT_OPTED_IN, False, 1),
     ],
 )
-def test_only_a_task_that_is_opted_in_is_probed_again(worker, operator, first, later, skip_warned, probes):
+def test_a_waiting_run_sends_again_only_with_acknowledged_warnings(worker, operator, first, later, skip_warned, sends):
     worker.fail(**first)
     start_run(operator, LETTERS, Plan(wait_seconds=3600, include_held=True, skip_warned=skip_warned))
 
-    assert sum(len(fail_recoveries(worker, **later)) for _ in range(3)) == probes
+    assert sum(len(fail_recoveries(worker, **later)) for _ in range(3)) == sends
 
 
 @pytest.mark.parametrize("wait_seconds", [0, 3600])
@@ -110,7 +110,7 @@ def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operat
     assert sum(len(fail_recoveries(worker, **later)) for _ in range(4)) == 3
 
     run = RecoveryRun.objects.get()
-    assert (run.state, run.probe_count, item_counts(run_id)) == (
+    assert (run.state, run.canary_count, item_counts(run_id)) == (
         RunState.FINISHED,
         bool(wait_seconds),
         {"redelivered": 3},

@@ -1,12 +1,10 @@
 """The list of recovery runs."""
 
-from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
-from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
@@ -59,22 +57,6 @@ def test_invalid_filter_is_400(page, query):
 @pytest.mark.parametrize("query", ["", "actor=nobody"])
 def test_empty_list_has_an_empty_state(page, query):
     assert select(page.get(f"/runs/?{query}"), ".empty-state")
-
-
-def test_suspended_schedule_is_reported(page):
-    assert not select(page.get("/runs/"), "#results .notice")
-    for minutes in (1, 2, 3):
-        started = timezone.now() - timedelta(minutes=minutes)
-        create_run(
-            [create_letter()],
-            states=["failed_again"],
-            kind=RunKind.SCHEDULE,
-            created_at=started,
-            starts_at=started,
-            recent_failure_count=1,
-        )
-
-    assert select(page.get("/runs/"), "#results .notice")
 
 
 @pytest.mark.slow

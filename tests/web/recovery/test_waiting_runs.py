@@ -1,20 +1,32 @@
-"""Choosing to wait for an error to clear, on a run's review and in a policy, and following the wait."""
+"""What the pages of runs, groups and letters say while a run waits for an error to clear."""
 
 from datetime import timedelta
+from uuid import uuid4
 
 import pytest
+from django.contrib.messages import get_messages
+from django.utils import timezone
+from django_celery_beat.models import PeriodicTask
 
-from deadletters.models import FailureGroup, RecoveryPolicy, RecoveryRun
+from deadletters.base.filters.selection import Letters
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
+from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
 from deadletters.triage.groups.refingerprint import update_groups
-from tests.support.admin_rows import admin_url
+from tests.support import shell
+from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
-from tests.support.factories import create_run, create_user
+from tests.support.factories import create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select
-from tests.support.runs import OrderHandler, dead_letter_messages
+from tests.support.runs import OrderHandler, dead_letter_messages, start_run
+from tests.support.scheduling import scan
 from tests.support.urls import get_url
-from tests.support.waiting import create_waiting_policy, pass_time, run_schedule, settle
+from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = pytest.mark.django_db
 
 START_FORM = "form[action$='/start']"
 
@@ -22,87 +34,194 @@ START_FORM = "form[action$='/start']"
 @pytest.fixture
 def orders(handlers):
     orders = OrderHandler()
-    create_waiting_policy()
+    create_policy()
     dead_letter_messages(3)
     update_groups()
     return orders
+
+
+@pytest.fixture
+def run(orders):
+    """A policy's run whose first canary has failed."""
+    run_schedule(after=MINUTE)
+    return RecoveryRun.objects.get()
 
 
 def get_header(page):
     return page.get(FailureGroup.objects.get().get_absolute_url(), **HTMX)
 
 
+def get_summary(page):
+    return get_text(get_header(page), ".waiting-run summary")
+
+
 def get_facts(response):
-    return {get_text(row, "dt"): row for row in select(response, ".probe-facts > div")}
+    return {get_text(row, "dt"): row for row in select(response, ".canary-facts > div")}
 
 
-@pytest.mark.slow
-def test_group_shows_the_wait_that_an_operator_chose_until_the_error_clears(page, orders):
+def start_waiting(page):
+    RecoveryPolicy.objects.update(mode="manual")
     page.post(get_url("run_create"), {"scope": "matching", "filter": "type=test.N"})
     run = RecoveryRun.objects.get()
     data = get_form_data(page.get(run.get_absolute_url()), START_FORM)
-    assert page.post(get_url("run_start", run), data | {"preset": "wait"}).status_code == 302
+    page.post(get_url("run_start", run), data | {"preset": "wait"})
     settle()
-    run.refresh_from_db()
+    return RecoveryRun.objects.get()
 
-    header = get_header(page)
-    assert get_text(header, ".waiting-run summary").startswith("Waiting for the error to clear")
-    assert get_links(get_facts(header)["Last probe"]) == [get_url("letter_detail", run.last_probe.dead_letter_id)]
-    assert get_facts(header)["Next probe"].time["datetime"] == run.next_probe_at.isoformat()
+
+def test_operator_follows_a_wait_until_the_error_clears(page, orders):
+    run = start_waiting(page)
+    response = page.get(run.get_absolute_url())
+    facts = get_facts(response)
+    assert get_summary(page).startswith("Waiting for the error to clear")
+    assert get_links(facts["Last canary"]) == [get_url("letter_detail", run.last_canary.dead_letter_id)]
+    assert facts["Next canary"].time["datetime"] == run.next_canary_at.isoformat()
+    assert facts["Waits until"].time["datetime"] == run.wait_ends_at.isoformat()
+    assert "at most 10 times" in get_text(response, "#plan")
 
     orders.fix()
-    data = get_form_data(page.get(run.get_absolute_url()), "form.probe-now")
-    assert page.post(get_url("run_action", run), data | {"action": "end_wait"}).status_code == 302
+    page.post(get_url("run_action", run), get_form_data(response, "form.canary-now") | {"action": "end_wait"})
     settle()
-    header = get_header(page)
-    assert get_text(header, ".waiting-run summary").startswith("The error cleared")
-    assert get_text(header, ".waiting-run summary small").startswith("3 of 3 letters")
-    assert "Next probe" not in get_facts(header)
-
-
-def test_group_does_not_say_that_the_error_cleared_if_letters_failed_again(page, orders):
-    run_schedule()
-    orders.fix()
-    orders.fails = lambda _payload: len(orders.payloads) > 1
-    pass_time(timedelta(minutes=1))
+    pass_time(MINUTE)
     settle()
-    assert "2 letters failed again" in get_text(get_header(page), ".waiting-run summary")
+
+    assert get_summary(page).startswith("The error cleared")
+    assert get_text(get_header(page), ".waiting-run summary small").startswith("3 of 3 letters")
 
 
 def test_group_says_why_a_wait_ended(page, orders):
-    run_schedule()
+    start_waiting(page)
     pass_time(timedelta(days=1))
     settle()
-    assert "had not cleared" in get_text(get_header(page), ".waiting-run summary")
+
+    assert "time to wait has ended" in get_summary(page)
 
 
-def test_review_refuses_to_wait_for_a_source_without_receipts(page, settings):
-    run = create_run([configure_memory_connector(settings).add()], sources=["memory"])
+def test_group_does_not_say_that_the_error_cleared_if_letters_failed_again(page, orders):
+    RecoveryPolicy.objects.update(max_recoveries=1)
+    orders.fix()
+    orders.fails = lambda _payload: len(orders.payloads) > 1
+
+    run_schedule(after=MINUTE)
+
+    assert "2 letters failed again" in get_summary(page)
+
+
+def test_run_of_a_policy_shows_no_options_and_no_deadline(page, run):
+    response = page.get(run.get_absolute_url())
+
+    assert list(get_facts(response)) == ["Waiting since", "Canaries", "Last canary", "Next canary"]
+    assert get_text(response, "h1").startswith("Automatic recovery in inbox")
+    assert "canary of" not in get_text(response, "#plan")
+    assert "holds" in get_text(response, "#run-help")
+
+
+def test_run_promises_no_canary_while_no_letter_is_due(page, run):
+    DeadLetter.objects.update(recovery_attempts=8)
+    for _ in range(2):
+        pass_time(MINUTE)
+        settle()
+
+    response = page.get(run.get_absolute_url())
+
+    assert get_facts(response)["Next canary"].time is None
+    assert not select(response, "form.canary-now")
+
+
+def test_run_says_that_the_schedule_is_disabled(page, run):
+    PeriodicTask.objects.filter(name=RECOVERY_SCHEDULE.name).update(enabled=False)
+
+    response = page.get(run.get_absolute_url())
+
+    assert "schedule is disabled" in get_text(response, "#wait")
+    assert "Next canary" not in get_facts(response)
+    assert not select(response, "[value=end_wait]")
+
+
+def test_stopping_the_run_of_a_policy_says_that_its_letters_are_held(page, run):
+    response = page.post(get_url("run_action", run), {"action": "stop"})
+
+    assert "held" in str(next(iter(get_messages(response.wsgi_request))))
+    assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.HELD}
+
+
+@pytest.mark.parametrize("interface", ["page", "api", "command"])
+def test_pause_takes_back_a_queued_canary(page, run, interface):
+    pass_time(MINUTE)
+    dispatch_runs(AMPLE_SECONDS)
+
+    if interface == "page":
+        page.post(get_url("run_action", run), {"action": "pause"})
+    elif interface == "api":
+        APIClient("Operators").post(f"runs/{run.pk}/pause/", {})
+    else:
+        shell.run("runs", "pause", run.pk)
+
+    assert not run.items.filter(state="sent").exists()
+
+
+def test_letter_shows_its_sends_and_its_next_time(page, run):
+    letter = DeadLetter.objects.get(recovery_attempts=1)
+
+    response = page.get(letter.get_absolute_url())
+
+    assert get_text(response, "[data-sends]").startswith("Sent 1 of 10 times")
+    assert "outages" in get_text(response, "[data-policy]")
+    assert select(response, "[data-wait=scheduled] time")[0]["datetime"] == letter.next_recovery_at.isoformat()
+
+
+def test_letter_at_a_closed_gate_leads_to_its_run(page, run):
+    letter = DeadLetter.objects.filter(recovery_attempts=0).first()
+
+    assert run.get_absolute_url() in get_links(page.get(letter.get_absolute_url()), "[data-wait=due] a")
+    wait = APIClient("Viewers").get(f"letters/{letter.pk}/").json()["wait"]
+    assert wait["run_id"] == str(run.pk)
+    assert wait["sends_left"] == 10
+
+
+def test_group_shows_when_the_next_letter_is_tried(page, run):
+    (step,) = select(get_header(page), "[data-wait=due]")
+
+    assert step.time["datetime"] == run.next_canary_at.isoformat()
+    assert run.get_absolute_url() in get_links(step)
+
+
+def test_letter_leads_to_a_run_that_starts_later(page, operator):
+    letter, starts_at = create_letter(cause="terminal"), timezone.now() + timedelta(hours=3)
+    run_id = start_run(operator, Letters(ids=[letter.pk]), Plan(starts_at=starts_at))
+
+    (wait,) = select(page.get(letter.get_absolute_url()), "[data-wait=in_run]")
+
+    assert get_links(wait) == [get_url("run_detail", run_id)]
+    assert wait.time["datetime"] == starts_at.isoformat()
+
+
+def test_letter_says_that_it_waits_for_the_rollout_of_its_fix(page):
+    letter = create_letter(cause="terminal")
+    update_groups()
+    FailureGroup.objects.update(state="fixed", state_at=timezone.now(), fixed_in_generation="b-2")
+
+    assert select(page.get(letter.get_absolute_url()), "[data-wait=awaits_build]")
+
+
+def test_letter_leads_to_the_earlier_letter_of_its_stream(page):
+    stream_id = uuid4()
+    earlier = create_letter(stream_id=stream_id, cause="terminal")
+    letter = create_letter(stream_id=stream_id, next_recovery_at=timezone.now())
+    scan()
+
+    response = page.get(letter.get_absolute_url())
+
+    assert earlier.get_absolute_url() in get_links(response, "[data-wait=stream_blocked] a")
+
+
+def test_review_refuses_to_wait_if_neither_outcome_would_be_reported(page, settings):
+    warning = LetterWarning(WarningCode.MAY_NOT_RETURN, "It may not return.")
+    run = create_run([configure_memory_connector(settings).add(warnings=[warning])], sources=["memory"])
     review = page.get(run.get_absolute_url())
     assert select(review, "input[value=wait][disabled]")
 
     response = page.post(get_url("run_start", run), get_form_data(review, START_FORM) | {"preset": "wait"})
+
     assert response.status_code == 422
     assert RecoveryRun.objects.get().awaits_start
-
-
-@pytest.mark.parametrize(
-    ("changes", "errors"),
-    [
-        ({}, set()),
-        ({"source": ""}, {"source"}),
-        ({"source": "wh_outbox"}, {"waits_for_canary"}),
-        ({"source": "memory", "cause": "imported"}, {"waits_for_canary"}),
-        ({"max_recoveries": 0}, {"max_recoveries"}),
-    ],
-)
-def test_policy_can_wait_only_if_it_could_confirm_a_probe_and_recover(signed_in, settings, changes, errors):
-    configure_memory_connector(settings)
-    data = {"name": "outages", "source": "wh_inbox", "cause": "attempts_exhausted", "exhausted_action": "hold"}
-    data |= {"is_automatic": "on", "waits_for_canary": "on", "max_recoveries": 1, "cooldown_seconds": 60, **changes}
-
-    response = signed_in(create_user("lea", "Leads", is_staff=True)).post(admin_url(RecoveryPolicy, "add"), data)
-
-    assert RecoveryPolicy.objects.filter(waits_for_canary=True).exists() == (not errors)
-    if errors:
-        assert set(response.context["adminform"].form.errors) == errors

@@ -148,7 +148,10 @@ BEGIN
 
     WITH messages AS MATERIALIZED (
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp,
-               CASE WHEN m.is_dequeued AND m.token_id IS NULL THEN coalesce(m.reported_at, p_now) END AS dequeued_at
+               CASE WHEN m.is_dequeued AND m.token_id IS NULL THEN coalesce(m.reported_at, p_now) END AS dequeued_at,
+               -- Beat has made a periodic call, so it is no recovery that has come back.
+               CASE WHEN m.is_new AND NOT m.origin ? 'is_periodic'
+                    THEN deadletters_get_inherited_count(p_connector, m.origin ->> 'digest', p_now) ELSE 0 END AS sends
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
                keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
@@ -166,13 +169,14 @@ BEGIN
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
                envelope_raw, envelope_bytes, origin, failure_reason, error_text, error_line, failure_detail, cause,
                attempts_when_dlq, delays_when_dlq, dead_lettered_at, first_dead_lettered_at, generation,
-               error_fingerprint, error_fingerprint_version, source_reason, next_recovery_at,
+               error_fingerprint, error_fingerprint_version, source_reason, recovery_attempts, next_recovery_at,
                warnings, last_failed_at, dequeued_at, error_class, error_code)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                deadletters_set_decoded(jsonb_build_object('event_data', m.event_data::jsonb), m.decoded),
                m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
                m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
-               m.fingerprint, m.fingerprint_version, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz,
+               m.fingerprint, m.fingerprint_version, m.source_reason, m.sends,
+               CASE WHEN m.sends = 0 THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
                CASE WHEN m.warnings IS NOT NULL THEN deadletters_merge_warnings(NULL, m.warnings, p_now) END,
                coalesce(m.reported_at, p_now), m.dequeued_at, m.error_class, m.error_code
           FROM messages m
@@ -199,9 +203,8 @@ BEGIN
                error_line = m.error_line, error_class = m.error_class, error_code = m.error_code,
                failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
-               dead_lettered_at = CASE WHEN deadletters_is_probe(m.item_id) THEN l.dead_lettered_at
-                                       -- RabbitMQ repeats the time of the first failure.
-                                       WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
+               -- RabbitMQ repeats the time of the first failure.
+               dead_lettered_at = CASE WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
                                        THEN m.dead_lettered_at ELSE p_now END,
                dead_lettered_by = NULL, error_fingerprint = m.fingerprint,
                error_fingerprint_version = m.fingerprint_version, fingerprint_checked_at = NULL,
@@ -223,8 +226,8 @@ BEGIN
               FROM reopened
             UNION ALL
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL, message_type, failure_reason,
-                   -- A letter that has warnings, linked tasks or no destination needs its own decision.
-                   CASE WHEN destination IS NOT NULL AND warnings IS NULL
+                   -- A letter that has warnings, linked tasks, a count or no destination needs its own decision.
+                   CASE WHEN destination IS NOT NULL AND warnings IS NULL AND sends = 0
                              AND NOT origin ? 'linked_tasks' THEN fingerprint END,
                    fingerprint_version, source_reason, error_class, error_code
               FROM messages WHERE is_new) f;

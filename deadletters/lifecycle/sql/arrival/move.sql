@@ -156,16 +156,11 @@ BEGIN
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
            error_fingerprint = m.fingerprint, error_fingerprint_version = m.fingerprint_version,
            fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,
-           dead_lettered_at = CASE WHEN deadletters_is_probe(g.recovery_item_id) THEN l.dead_lettered_at ELSE p_now END,
+           dead_lettered_at = p_now,
            generation = p_generation, occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
            (recovery_status, hold_reason) = (
                SELECT * FROM deadletters_get_state_after_failure(l.recovery_status, l.hold_reason, m.source_reason)),
-           last_event = 'fail', recovered_at = NULL, next_recovery_at = NULL,
-           -- The count of automatic recoveries restarts on a build that the letter has not been tried on.
-           recovery_attempts = CASE WHEN l.retried_on_generations @> ARRAY[p_generation] OR EXISTS (
-               SELECT FROM deadletters_occurrences e
-                WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_generation OFFSET 0)
-               THEN l.recovery_attempts ELSE 0 END
+           last_event = 'fail', recovered_at = NULL, next_recovery_at = NULL
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
            cause text, attempts integer, fingerprint text, fingerprint_version smallint,

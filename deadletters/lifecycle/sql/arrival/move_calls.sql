@@ -39,7 +39,7 @@ END $$;
 
 -- Returns the letters of p_failures that deadletters_apply_policies may have to change.
 --
--- A new letter is inserted as open and with the end of its cooldown, which is usually right. New letters with the same
+-- A new letter is inserted as open and with the end of its first delay, which is usually right. New letters with the same
 -- type, cause, reasons, error and fingerprint get the same decision, so checking one of them is enough. All have one source.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
@@ -54,28 +54,25 @@ BEGIN
                           f.source_reason, f.error_class, f.error_code,
                           CASE WHEN NOT f.is_new OR f.fingerprint IS NULL THEN f.dead_letter_id END) similar_letters
          WHERE CASE WHEN cardinality(similar_letters.ids) = 1 THEN true
-                    ELSE (SELECT d.decision NOT IN ('due', 'scheduled', 'manual', 'awaits_handler')
-                            FROM deadletters_decide(similar_letters.ids[1:1], p_now) d) END);
+                    ELSE (SELECT d.is_changed FROM deadletters_decide(similar_letters.ids[1:1], p_now) d) END);
 END $$;
 
 -- Saves the latest failure of each letter as an occurrence.
 --
 -- p_failures: see deadletters_record_failures.
-CREATE FUNCTION deadletters_write_occurrences(p_failures jsonb, p_now timestamptz) RETURNS void
+CREATE FUNCTION deadletters_write_occurrences(p_failures jsonb) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     INSERT INTO deadletters_occurrences (
            dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
            last_reported_error, import_key, source_reason)
-    SELECT l.dead_letter_id, l.occurrence_count,
-           CASE WHEN f.item_id IS NOT NULL AND deadletters_is_probe(f.item_id) THEN p_now ELSE l.dead_lettered_at END,
-           l.dead_lettered_by, l.generation,
+    SELECT l.dead_letter_id, l.occurrence_count, l.dead_lettered_at, l.dead_lettered_by, l.generation,
            least(f.token_cycle, l.cycle), l.cause, l.failure_reason, l.error_text, l.failure_detail, l.error_fingerprint,
            l.error_fingerprint_version, l.attempts_when_dlq, l.delays_when_dlq, f.last_reported_error, f.import_key,
            l.source_reason
       FROM jsonb_to_recordset(p_failures) AS f(
-           dead_letter_id uuid, last_reported_error text, import_key uuid, token_cycle integer, item_id uuid)
+           dead_letter_id uuid, last_reported_error text, import_key uuid, token_cycle integer)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = f.dead_letter_id LIMIT 1) l;
 END $$;
 
@@ -152,13 +149,12 @@ DECLARE
     v_hooked uuid[];
     v_recoveries jsonb;
 BEGIN
-    SELECT array_agg(f.dead_letter_id) FILTER (WHERE f.item_id IS NULL OR NOT deadletters_is_probe(f.item_id)),
-           jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
+    SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
       INTO v_hooked, v_recoveries
       FROM jsonb_to_recordset(p_failures) AS f(
            dead_letter_id uuid, is_new boolean, item_id uuid, import_key uuid, recovered_number integer);
     PERFORM deadletters_apply_policies(deadletters_find_undecided(p_failures, p_now), p_now);
-    PERFORM deadletters_write_occurrences(p_failures, p_now);
+    PERFORM deadletters_write_occurrences(p_failures);
     PERFORM deadletters_write_subjects(p_failures);
     IF v_recoveries IS NOT NULL THEN
         PERFORM deadletters_record_failed_recoveries(v_recoveries, p_now);

@@ -98,7 +98,10 @@ BEGIN
         ) AND EXISTS (
             SELECT FROM deadletters_build_retry_candidates(p_build, v_source, p_now) c
               JOIN deadletters_failure_groups g ON g.group_id = c.group_id
-             WHERE c.dead_letter_id = p_letter AND NOT deadletters_has_build_retry(g, p_build, v_source));
+             WHERE c.dead_letter_id = p_letter AND (NOT deadletters_has_build_retry(g, p_build, v_source) OR EXISTS (
+                   -- Such a run has no items yet.
+                   SELECT FROM deadletters_recovery_runs r
+                    WHERE r.group_id = g.group_id AND r.generation = p_build AND r.state = 'preparing')));
     END IF;
 
     RETURN (v_letter.is_native OR v_letter.destination IS NOT NULL)

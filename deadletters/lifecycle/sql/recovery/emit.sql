@@ -1,7 +1,7 @@
 -- Inserts the messages of dead letters into {{work}}, at their original positions and in a new delivery cycle.
 --
 -- A letter without a source_row (written by another system) gets the column defaults and a new position.
--- A canary gets a single attempt, so that its run learns the outcome without waiting for retries.
+-- An item with is_canary gets a single attempt, so that its run learns the outcome without waiting for retries.
 --
 -- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Other sources are ignored.
 --     original_id is the message id before the payload was edited. The caller has locked the letters.

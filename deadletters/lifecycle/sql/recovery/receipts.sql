@@ -171,15 +171,6 @@ BEGIN
         v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
                         ELSE 'refuse' END;
 
-        -- The policy gets its recovery back. That cannot loop, because the letter is held.
-        UPDATE deadletters_occurrences o SET is_recovery_counted = false
-         WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
-           AND v_event = 'refuse' AND o.is_recovery_counted AND o.recovery_sent_at <= v_token.issued_at;
-        IF FOUND THEN
-            UPDATE wh_dead_letters l SET recovery_attempts = greatest(l.recovery_attempts - 1, 0)
-             WHERE l.dead_letter_id = v_token.dead_letter_id;
-        END IF;
-
         UPDATE wh_dead_letters l SET cycle = v_token.cycle
          WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
            AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)

@@ -8,12 +8,12 @@
 --
 -- A letter that is locked, or that the database rejects, is reported and does not affect the others.
 --
--- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held, confirmed_at} in stream order. Only
---     the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
+-- p_requests: array of {dead_letter_id, item_id, run_id, cycle, row_version, include_held, confirmed_at} in stream order.
+--     Only the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
 --     when a user started the item's run. If the run has a chosen destination, each request has it as destination.
--- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it or
---     it is a probe. A build retry runs only on the build p_generation. Each kind has its rules in rejections.sql.
--- Returns one row per request. outcome is 'sent' or an ItemReason (models/run_reasons.py); error_code is a SQLSTATE.
+-- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
+--     A build retry runs only on the build p_generation. rejections.sql decides whether a letter may be sent.
+-- Returns one row per request. outcome is 'sent' or a rejection; error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
     p_requests jsonb, p_actor text, p_kind text DEFAULT 'manual', p_generation text DEFAULT NULL,
@@ -77,7 +77,7 @@ DECLARE
 BEGIN
     SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
            array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
-      INTO v_checked, v_eligible, v_sources FROM deadletters_check_requests(p_requests, p_kind, p_generation, p_now) c;
+      INTO v_checked, v_eligible, v_sources FROM deadletters_check_requests(p_requests, p_kind, p_now) c;
 
     IF 'wh_inbox' = ANY (v_sources) THEN
         v_sent := ARRAY(SELECT deadletters_emit_wh_inbox(v_eligible, p_generation, p_now));
@@ -100,14 +100,6 @@ BEGIN
     END IF;
 
     PERFORM deadletters_mark_recovering(v_sent, v_eligible, p_actor, p_kind, p_generation, p_now);
-    -- The scheduler has postponed these letters for their run, which now skips them.
-    IF v_checked @> '[{"rejection": "repeat_not_due"}]' THEN
-        UPDATE wh_dead_letters l SET next_recovery_at = deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at)
-         WHERE l.dead_letter_id = ANY (ARRAY(
-               SELECT c.dead_letter_id FROM jsonb_to_recordset(v_checked) AS c(dead_letter_id uuid, rejection text)
-                WHERE c.rejection = 'repeat_not_due'))
-           AND (l.next_recovery_at IS NOT NULL) IS TRUE;
-    END IF;
     IF v_sources && '{connector, wh_outbox}' THEN
         PERFORM deadletters_issue_tokens(v_sent, p_now);
     END IF;
@@ -121,7 +113,7 @@ END $$;
 -- Returns, for each request, the message to queue and its rejection, if any. Takes no locks.
 --
 -- source: the queue's table, or 'connector'. original_id: the message id before the payload was edited.
-CREATE FUNCTION deadletters_check_requests(p_requests jsonb, p_kind text, p_generation text, p_now timestamptz)
+CREATE FUNCTION deadletters_check_requests(p_requests jsonb, p_kind text, p_now timestamptz)
 RETURNS TABLE (dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid, source text, rejection text)
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -135,8 +127,6 @@ BEGIN
            CASE
            WHEN l.dead_letter_id IS NULL THEN 'gone'
            WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
-           WHEN p_kind <> 'manual' AND deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at) > p_now
-               THEN 'repeat_not_due'
            WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'
@@ -149,14 +139,14 @@ BEGIN
                THEN 'conflict'
            END AS rejection
       FROM jsonb_to_recordset(p_requests) AS r(
-           dead_letter_id uuid, item_id uuid, cycle integer, row_version integer, include_held boolean,
+           dead_letter_id uuid, item_id uuid, run_id uuid, cycle integer, row_version integer, include_held boolean,
            destination text, confirmed_at timestamptz)
       LEFT JOIN LATERAL (
            -- Copying the whole row is slow, and only letters with a stream need it.
            SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter
              FROM wh_dead_letters d WHERE d.dead_letter_id = r.dead_letter_id LIMIT 1) l ON true
       LEFT JOIN LATERAL deadletters_get_rejection(
-           r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, p_generation, p_now
+           r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, r.run_id, p_now
            ) letter_check ON true
       LEFT JOIN LATERAL (
            SELECT v.message_id, nullif(original.message_id, v.message_id) AS original_id
@@ -176,8 +166,8 @@ CREATE FUNCTION deadletters_mark_recovering(
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_counted uuid[] := ARRAY(
-        SELECT e.dead_letter_id FROM jsonb_to_recordset(p_messages) AS e(dead_letter_id uuid, item_id uuid)
-         WHERE p_kind = 'schedule' AND NOT deadletters_is_probe(e.item_id)
+        SELECT e.dead_letter_id FROM jsonb_to_recordset(p_messages) AS e(dead_letter_id uuid)
+         WHERE p_kind = 'schedule'
            AND (SELECT l.operator_disposition FROM wh_dead_letters l WHERE l.dead_letter_id = e.dead_letter_id)
                <> {{Disposition.RETRY_NOW}});
 BEGIN
@@ -185,12 +175,6 @@ BEGIN
        SET recovery_status = {{RecoveryStatus.RECOVERING}}, last_event = 'send', recoveries_total = l.recoveries_total + 1,
            last_recovery_at = p_now,
            recovery_attempts = l.recovery_attempts + (l.dead_letter_id = ANY (v_counted))::integer,
-           repeat_count = l.repeat_count + CASE
-               WHEN l.repeat_count = 0 AND l.warnings IS NULL THEN 0
-               WHEN p_kind = 'manual' AND NOT deadletters_is_probe(e.item_id) THEN 0
-               WHEN l.repeat_count > 0 OR EXISTS (
-                    SELECT FROM deadletters_get_warnings(l.dead_letter_id, p_now) w WHERE w.warning_class = 'repeat') THEN 1
-               ELSE 0 END,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'build_retry' AND NOT l.retried_on_generations @> ARRAY[p_generation]
@@ -202,6 +186,9 @@ BEGIN
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
            is_recovery_counted = o.dead_letter_id = ANY (v_counted),
+           recovery_policy_id = CASE WHEN o.dead_letter_id = ANY (v_counted) THEN (
+               SELECT p.policy_id FROM wh_dead_letters l, deadletters_get_policy(l) p
+                WHERE l.dead_letter_id = o.dead_letter_id) END,
            recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l
                                 WHERE l.dead_letter_id = o.dead_letter_id)
      WHERE o.id = ANY (deadletters_latest_occurrences(p_sent));

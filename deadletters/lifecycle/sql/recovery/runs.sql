@@ -81,7 +81,8 @@ BEGIN
                WHEN s.outcome IN ('recovering', 'recovered') THEN deadletters_recovered_by(i.dead_letter_id)
                WHEN s.outcome = 'broken' THEN jsonb_build_object('sqlstate', s.error_code) END
       FROM jsonb_to_recordset(p_skipped) AS s(item_id uuid, outcome text, error_code text)
-     WHERE i.item_id = ANY (v_items) AND i.item_id = s.item_id;
+     WHERE i.item_id = ANY (v_items) AND i.item_id = s.item_id
+       AND (i.state = 'waiting') IS TRUE;  -- A late receipt may have ended the item.
 END $$;
 
 -- Skips those of a run's next p_limit waiting items that would be rejected if they were sent now. Returns their number.
@@ -97,9 +98,8 @@ DECLARE
           FROM (SELECT * FROM deadletters_recovery_items i WHERE i.run_id = p_run AND i.state = 'waiting'
                  ORDER BY i.is_canary DESC, i.position LIMIT p_limit) i
          CROSS JOIN LATERAL deadletters_get_rejection(
-               i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind,
-               v_run.generation, p_now) c
-         WHERE c.rejection IS NOT NULL);
+               i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind, p_run, p_now) c
+         WHERE c.rejection <> 'stream_blocked');  -- The earlier letter may be next in this run.
 BEGIN
     PERFORM deadletters_skip_items(v_skipped, p_now);
     RETURN coalesce(jsonb_array_length(v_skipped), 0);
@@ -121,7 +121,7 @@ DECLARE
          WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = p_items[1]));
     v_requests jsonb := (
         SELECT jsonb_agg(jsonb_build_object(
-                   'dead_letter_id', i.dead_letter_id, 'item_id', i.item_id, 'cycle', i.cycle,
+                   'dead_letter_id', i.dead_letter_id, 'item_id', i.item_id, 'run_id', i.run_id, 'cycle', i.cycle,
                    'row_version', i.row_version, 'include_held', p_include_held,
                    'destination', v_run.destination, 'confirmed_at', v_run.confirmed_at) ORDER BY i.position)
           FROM unnest(p_items) AS requested(id)
@@ -144,7 +144,7 @@ BEGIN
       FROM unnest(v_outgoing) AS letter(id), deadletters_get_latest_token(letter.id) t WHERE t.due_at IS NOT NULL;
 
     UPDATE deadletters_recovery_items i
-       SET state = 'sent', sent_at = p_now, is_retrying = false,
+       SET state = 'sent', sent_at = p_now, is_retrying = false, sends_left = i.sends_left - 1,
            delayed_until = (v_etas ->> i.item_id::text)::timestamptz,
            deadline_at = coalesce((v_etas ->> i.item_id::text)::timestamptz, p_now) + p_timeout
      WHERE item_id = ANY (v_sent);

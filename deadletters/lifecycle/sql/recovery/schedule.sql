@@ -13,9 +13,8 @@ CREATE FUNCTION deadletters_due_letters(
      LIMIT p_limit FOR UPDATE SKIP LOCKED
 $$;
 
--- Locks and returns the oldest p_limit open letters that had no handler and now have one. Skips locked letters, letters
--- that are already scheduled or that a policy has opted out, and letters that are held, muted or waiting for a build,
--- themselves or through their group.
+-- Locks and returns the oldest p_limit open letters that had no handler and now have one. Skips locked letters, and
+-- those that wait for anything else.
 --
 -- p_worker_timeout: the heartbeat age up to which a worker is live.
 CREATE FUNCTION deadletters_lock_newly_handled(
@@ -33,17 +32,51 @@ CREATE FUNCTION deadletters_lock_newly_handled(
                  FROM jsonb_path_query(w.metadata, '$.perspectives.keyvalue()', silent => true) AS p
          ) h(perspective, type)
          GROUP BY 1, 2
+    ), candidates AS MATERIALIZED (
+        SELECT l.dead_letter_id
+          FROM handlers h
+          JOIN wh_dead_letters l
+            ON left(l.message_type, 200) = left(h.type, 200)  -- Matches the index.
+           AND l.message_type = h.type AND coalesce(l.perspective_name, '') = h.perspective
+         WHERE l.cause = 'no_handler' AND l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at IS NULL
+           AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
+         ORDER BY l.dead_lettered_at, l.dead_letter_id
     )
-    SELECT l.dead_letter_id
-      FROM handlers h
-      JOIN wh_dead_letters l
-        ON left(l.message_type, 200) = left(h.type, 200)  -- Matches the index.
-       AND l.message_type = h.type AND coalesce(l.perspective_name, '') = h.perspective
-     WHERE l.cause = 'no_handler' AND l.recovery_status = {{RecoveryStatus.PENDING}}
-       AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
-       AND l.next_recovery_at IS NULL AND l.recovery_attempts < {{max_handler_recoveries}}
-       AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
-       AND deadletters_is_automatic(l.dead_letter_id)
-     ORDER BY l.dead_lettered_at, l.dead_letter_id
-     LIMIT p_limit FOR UPDATE OF l SKIP LOCKED
+    -- Deciding comes after sorting, so that it stops at the limit.
+    SELECT l.dead_letter_id FROM wh_dead_letters l
+     WHERE l.dead_letter_id = ANY (ARRAY(
+           SELECT c.dead_letter_id FROM candidates c
+            WHERE (SELECT d.decision FROM deadletters_decide(ARRAY[c.dead_letter_id], p_now) d) = 'awaits_handler' LIMIT p_limit))
+       AND (l.recovery_status = {{RecoveryStatus.PENDING}}) IS TRUE
+     ORDER BY l.dead_lettered_at, l.dead_letter_id FOR UPDATE SKIP LOCKED
+$$;
+
+-- Makes the failed items of a manual run wait again once they are due, with the items that were withdrawn behind them.
+--
+-- Returns their number. Locks: items. The caller has locked the run.
+CREATE FUNCTION deadletters_return_items(p_run uuid, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_count integer;
+BEGIN
+    -- The letter's version is read with the checks, so a later change still keeps it from being sent.
+    UPDATE deadletters_recovery_items i
+       SET (cycle, row_version, sent_at) = (
+               SELECT l.cycle, l.row_version, coalesce(i.sent_at, l.last_recovery_at)
+                 FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
+           position = deadletters_get_return_position(i.position, i.stream_id),
+           state = 'waiting', reason = '', reason_params = NULL, deadline_at = NULL, ended_at = NULL
+     WHERE i.run_id = p_run AND i.state IN ('failed_again', 'failed_differently', 'skipped') AND i.sends_left > 0
+       AND CASE WHEN i.state <> 'skipped' THEN deadletters_get_return_time(i.item_id, p_now) <= p_now
+                WHEN i.reason = 'stream_blocked' THEN EXISTS (SELECT FROM deadletters_get_earlier_letter(i.dead_letter_id))
+                     AND NOT EXISTS (SELECT FROM deadletters_operator_actions a
+                                      WHERE a.dead_letter_id = i.dead_letter_id AND a.action = 'triage' AND a.at > i.ended_at) END;
+    GET DIAGNOSTICS v_count = ROW_COUNT;
+    RETURN v_count;
+END $$;
+
+-- Returns the position of an item that has failed and waits again. It follows all untried letters, so that a few bad
+-- ones cannot close the gate each time. An item with a stream keeps its place.
+CREATE FUNCTION deadletters_get_return_position(p_position bigint, p_stream uuid) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN p_stream IS NULL THEN p_position | {{tried_position}} ELSE p_position END
 $$;

@@ -139,8 +139,8 @@ BEGIN
 END $$;
 
 -- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer. The message is
--- removed from its queue. If it is certainly unsent, its letter returns to its policy, and has used one automatic
--- recovery even as a probe. Any other letter is held. In a run, p_timeout starts when the item times out.
+-- removed from its queue. If it is certainly unsent, its letter returns to its policy, and has used one of its
+-- sends. Any other letter is held. In a run, p_timeout starts when the item times out.
 --
 -- Returns the number of letters. Locks: letters, streams, messages, then occurrences.
 CREATE FUNCTION deadletters_time_out_unclaimed(
@@ -162,8 +162,6 @@ DECLARE
 BEGIN
     v_letters := deadletters_delete_messages(v_letters, p_now);
     v_unsent := ARRAY(SELECT unnest(v_letters) INTERSECT SELECT unnest(v_unsent));
-    UPDATE wh_dead_letters l SET recovery_attempts = l.recovery_attempts + 1
-     WHERE l.dead_letter_id = ANY (v_unsent) AND deadletters_is_probe(l.current_item_id);
     PERFORM deadletters_record_timeouts(v_unsent, 'message_lost', p_now);
     PERFORM deadletters_apply_event(v_unsent, 'withdraw', p_now);
     PERFORM deadletters_hold_timed_out(ARRAY(SELECT unnest(v_letters) EXCEPT SELECT unnest(v_unsent)), p_now);

@@ -32,10 +32,10 @@ $$;
 
 -- Withdraws the recoveries of deadletters_find_unsent, and returns the ids of their letters.
 --
--- Each letter gets back its hold, its automatic recovery, its repeat and its build retry. A message that was waiting
+-- Each letter gets back its hold, its send and its build retry. A message that was waiting
 -- between two attempts has used those, and stays in the letter's history.
 --
--- p_reason: the ItemReason with which their run items are skipped.
+-- p_reason: the reason with which their run items are skipped.
 -- Locks: streams, messages, then occurrences and items.
 CREATE FUNCTION deadletters_withdraw_unsent(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'changed')
 RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
@@ -60,9 +60,6 @@ BEGIN
            recovery_attempts = greatest(l.recovery_attempts - (
                SELECT count(*) FROM deadletters_occurrences o
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count AND o.is_recovery_counted), 0),
-           repeat_count = l.repeat_count - (l.repeat_count > 0 AND EXISTS (
-               SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
-                WHERE i.item_id = l.current_item_id AND (r.kind <> 'manual' OR i.is_probe) OFFSET 0))::integer,
            retried_on_generations = array_remove(l.retried_on_generations, (
                SELECT r.generation FROM deadletters_recovery_runs r
                 WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)))
@@ -79,13 +76,11 @@ BEGIN
     UPDATE deadletters_occurrences o SET outcome = 'withdrawn', recovery_ended_at = p_now
      WHERE o.id = ANY (deadletters_latest_occurrences(v_letters)) AND o.recovery_sent_at IS NOT NULL;
     UPDATE deadletters_recovery_items
-       SET state = 'skipped', reason = p_reason, sent_at = NULL, delayed_until = NULL, ended_at = p_now
+       SET state = 'skipped', reason = p_reason, sent_at = NULL, delayed_until = NULL, ended_at = p_now,
+           sends_left = sends_left + (dead_letter_id = ANY (v_untried))::integer
      WHERE item_id = ANY (v_items) AND (state IN ('sent', 'timed_out')) IS TRUE;
 
     PERFORM deadletters_apply_event(v_letters, 'withdraw', p_now);
-    -- A policy would otherwise send the letter again with its next scan.
-    UPDATE wh_dead_letters l SET next_recovery_at = p_now + interval '30 minutes'
-     WHERE l.dead_letter_id = ANY (v_letters) AND (l.next_recovery_at < p_now + interval '30 minutes') IS TRUE;
     RETURN v_letters;
 END $$;
 
@@ -99,4 +94,51 @@ BEGIN
     RETURN deadletters_withdraw_unsent(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_letters) AND l.last_event = 'cancel'
     ), p_now, 'withdrawn');
+END $$;
+
+-- Returns the letters that automation has queued and no longer wants to send. Takes no locks.
+--
+-- p_is_enabled: the recovery schedule is enabled. Otherwise none is wanted.
+CREATE FUNCTION deadletters_find_unwanted(p_is_enabled boolean, p_now timestamptz DEFAULT clock_timestamp())
+RETURNS uuid[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT l.dead_letter_id
+          FROM wh_dead_letters l
+         CROSS JOIN LATERAL (
+               SELECT r.kind, r.generation, o.is_recovery_counted
+                 FROM deadletters_occurrences o
+                 LEFT JOIN deadletters_recovery_runs r
+                   ON r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)
+                WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count LIMIT 1) sender
+         WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL AND l.last_event <> 'cancel'
+           AND CASE WHEN sender.is_recovery_counted OR sender.kind = 'build_retry'
+                    THEN NOT (p_is_enabled AND deadletters_is_still_wanted(l.dead_letter_id, sender.generation, p_now))
+                         OR l.stream_id IS NOT NULL AND EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id)) END);
+END $$;
+
+-- Withdraws the queued recoveries of a run that must not send for a while, and makes their items wait again.
+--
+-- Returns the ids of their letters. Locks: letters in id order, streams, messages, then occurrences and items. The caller
+-- has locked the run.
+CREATE FUNCTION deadletters_take_back_items(p_run uuid, p_now timestamptz DEFAULT clock_timestamp()) RETURNS uuid[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_letters uuid[] := ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY (deadletters_find_unsent(ARRAY(
+               SELECT i.dead_letter_id FROM deadletters_recovery_items i
+                WHERE i.run_id = p_run AND i.state IN ('sent', 'timed_out')
+                  AND i.item_id = (SELECT c.current_item_id FROM wh_dead_letters c WHERE c.dead_letter_id = i.dead_letter_id))))
+           AND l.last_event <> 'cancel'
+         ORDER BY l.dead_letter_id FOR UPDATE);
+BEGIN
+    v_letters := deadletters_withdraw_unsent(v_letters, p_now, 'withdrawn');
+    -- sent_at tells a run with a patch that it has edited the letter.
+    UPDATE deadletters_recovery_items i
+       SET (cycle, row_version, sent_at) = (
+               SELECT l.cycle, l.row_version, l.last_recovery_at FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
+           state = 'waiting', reason = '', deadline_at = NULL, ended_at = NULL
+     WHERE i.run_id = p_run AND i.dead_letter_id = ANY (v_letters);
+    RETURN v_letters;
 END $$;

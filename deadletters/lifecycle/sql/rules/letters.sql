@@ -68,12 +68,3 @@ BEGIN
 END $$;
 CREATE TRIGGER deadletters_audit_erase_only BEFORE UPDATE ON deadletters_audit_texts
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_erase_only();
-
--- Returns true if a run item has been sent as a probe (see recovery/probes.py), and false for NULL. Takes no locks.
---
--- A probe is expected to fail. Its failure is saved as an occurrence, but leaves the letter's dead_lettered_at as it is.
--- So trends and alerts do not count it, and it calls no dead-letter hook.
-CREATE FUNCTION deadletters_is_probe(p_item uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
-BEGIN
-    RETURN p_item IS NOT NULL AND EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.item_id = p_item AND i.is_probe);
-END $$;

@@ -22,6 +22,16 @@ BEGIN
     END IF;
 END $$;
 
+-- Refuses a change of an item's state that is not a transition.
+CREATE FUNCTION deadletters_refuse_item_state() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE EXCEPTION 'illegal transition of a recovery item: from % to %', OLD.state, NEW.state
+        USING ERRCODE = 'check_violation', CONSTRAINT = 'deadletters_item_transitions';
+END $$;
+CREATE TRIGGER deadletters_item_transitions AFTER UPDATE OF state ON deadletters_recovery_items FOR EACH ROW
+    WHEN (OLD.state <> NEW.state AND OLD.state || ' ' || NEW.state <> ALL ({{item_transitions}}))
+    EXECUTE FUNCTION deadletters_refuse_item_state();
+
 -- Returns a letter's hold_reason once p_new, which can be NULL, applies too.
 --
 -- A recovering letter keeps its earlier reason only to return to it if the recovery is withdrawn, so an outcome ends
@@ -51,7 +61,7 @@ $$;
 -- or held follows its disposition and policy.
 --
 -- p_hold_reason: the reason, if the event holds the letter.
--- Locks: the streams of letters that their disposition or policy gives up. The caller has locked the letters.
+-- Locks: the streams of letters that their disposition gives up. The caller has locked the letters.
 CREATE FUNCTION deadletters_apply_event(p_letters uuid[], p_event text, p_now timestamptz, p_hold_reason text DEFAULT NULL)
 RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
@@ -72,6 +82,7 @@ BEGIN
                                   END AS hold_reason) new),
                recovered_at = CASE p_event WHEN 'succeed' THEN p_now END,
                redelivered_at = CASE p_event WHEN 'redeliver' THEN p_now ELSE l.redelivered_at END,
+               due_since = CASE WHEN p_event NOT IN ('succeed', 'release') THEN l.due_since END,
                last_event = p_event, next_recovery_at = NULL, row_version = l.row_version + 1
          WHERE l.dead_letter_id = ANY (p_letters) AND v_targets ? l.recovery_status::text
         RETURNING l.dead_letter_id, l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_undecided
@@ -84,7 +95,7 @@ BEGIN
     RETURN coalesce(v_changed, '{}');
 END $$;
 
--- Keeps the columns that qualify a status true, whether an operator, a policy or plain SQL changes the status.
+-- Keeps the columns that qualify a status true, whether an operator, a run or plain SQL changes the status.
 -- Purges measure the age of a given-up letter from given_up_at.
 CREATE FUNCTION deadletters_enter_status() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

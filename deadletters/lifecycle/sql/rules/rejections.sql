@@ -1,6 +1,6 @@
 -- Decide whether a letter may be recovered now. These functions take no locks.
 --
--- A rejection is an ItemReason (models/run_reasons.py), or NULL if the recovery may go ahead. The first rule that applies
+-- A rejection is a Decision or an ItemReason, or NULL if the recovery may go ahead. The first rule that applies
 -- wins. The functions return tables so that PostgreSQL inlines them, and checks a whole batch in one query.
 -- deadletters_recover_batch describes the arguments.
 
@@ -52,34 +52,16 @@ CREATE FUNCTION deadletters_get_manual_rejection(
            END
 $$;
 
--- deadletters_get_restriction rejects a scheduled recovery or a build retry. These also need a reason to run: an
--- operator's request, the build that fixes its group, or an automatic policy.
-CREATE FUNCTION deadletters_get_automatic_rejection(
-    p_letter uuid, p_disposition integer, p_group uuid, p_has_changed boolean,
-    p_kind text, p_generation text, p_now timestamptz
-) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
-    SELECT CASE
-           WHEN r.restriction IN ('given_up', 'held', 'group_held') THEN 'held'
-           WHEN p_has_changed THEN 'changed'
-           WHEN r.hold_reason <> 'exhausted' OR r.hold_reason = 'exhausted' AND p_kind = 'schedule' THEN 'held'
-           WHEN r.restriction IN ('in_flight', 'has_warnings', 'no_retries_left', 'linked_task') THEN r.restriction
-           WHEN r.restriction <> 'exhausted' THEN 'muted'
-           WHEN NOT (p_disposition = {{Disposition.RETRY_NOW}}
-                     OR p_kind <> 'schedule' AND EXISTS (
-                        SELECT FROM deadletters_failure_groups g
-                         WHERE g.group_id = p_group AND g.fixed_in_generation = p_generation)
-                     OR deadletters_is_automatic(p_letter, p_kind = 'schedule')) THEN 'manual_policy'
-           END
-      FROM deadletters_get_restriction(p_letter, p_now) r
-$$;
-
--- Checks a letter's status, and then the rules for the kind of recovery. Returns no row if the letter does not exist.
+-- Checks a letter's status, and then what a person has confirmed or what deadletters_decide says. Returns no row if the
+-- letter does not exist.
+--
+-- p_run: the run that wants to send the letter, or NULL.
 CREATE FUNCTION deadletters_get_rejection(
     p_letter uuid, p_cycle integer, p_row_version integer, p_include_held boolean, p_confirmed_at timestamptz,
-    p_kind text, p_generation text, p_now timestamptz
+    p_kind text, p_run uuid, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     WITH letter AS (
-        SELECT l.source_table AS source, l.recovery_status AS status, l.operator_disposition AS disposition,
+        SELECT l.source_table AS source, l.recovery_status AS status,
                l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
                OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held, deadletters_may_have_warnings(l) AS may_have_warnings,
                l.cycle <> coalesce(p_cycle, l.cycle) OR l.row_version <> coalesce(p_row_version, l.row_version) AS has_changed,
@@ -95,33 +77,11 @@ CREATE FUNCTION deadletters_get_rejection(
            WHEN p_kind = 'manual' THEN (SELECT * FROM deadletters_get_manual_rejection(
                 p_letter, source, group_id, is_held, has_changed, coalesce(p_include_held, false),
                 may_have_warnings, p_confirmed_at, p_now))
-           ELSE (SELECT * FROM deadletters_get_automatic_rejection(
-                p_letter, disposition, group_id, has_changed, p_kind, p_generation, p_now))
+           -- A run closes the items that it has skipped as duplicates, so it must not get another run's answer.
+           ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
+                   FROM deadletters_decide(ARRAY[p_letter], p_now) d
+                  WHERE NOT (d.decision IN ('due', 'in_run', 'requested') AND d.run_id IS NOT DISTINCT FROM p_run))
            END
       FROM letter
     OFFSET 0  -- Otherwise the rules are evaluated again wherever the caller mentions the result.
 $$;
-
--- Returns the started run that will send a letter, or NULL. A running one comes before a paused one.
-CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz) RETURNS uuid
-LANGUAGE plpgsql STABLE{{by_key}} AS $$
-DECLARE
-    v_item record;
-BEGIN
-    FOR v_item IN
-        SELECT i.cycle, i.row_version, r.run_id, r.plan, r.confirmed_at, r.kind, r.generation
-          FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
-         CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
-         WHERE i.state = 'waiting' AND r.state IN ('running', 'paused')
-         ORDER BY r.state = 'paused'
-    LOOP
-        PERFORM FROM deadletters_get_rejection(
-                p_letter, v_item.cycle, v_item.row_version, v_item.plan @> '{"include_held": true}', v_item.confirmed_at,
-                v_item.kind, v_item.generation, p_now) c
-          WHERE c.rejection IS NULL;
-        IF FOUND THEN
-            RETURN v_item.run_id;
-        END IF;
-    END LOOP;
-    RETURN NULL;
-END $$;

@@ -92,13 +92,13 @@ END $$;
 -- Returns how a letter's warnings restrict its recovery: 'in_flight' blocks automation and runs, 'has_warnings' blocks
 -- automation and needs an acknowledgement, and NULL blocks nothing.
 --
--- p_is_safe_to_repeat: the class 'repeat' blocks nothing either. See repeats.sql.
+-- p_may_repeat: the class 'repeat' blocks nothing either. See deadletters_may_repeat.
 CREATE FUNCTION deadletters_get_warning_restriction(
-    p_letter uuid, p_now timestamptz DEFAULT statement_timestamp(), p_is_safe_to_repeat boolean DEFAULT false
+    p_letter uuid, p_now timestamptz DEFAULT statement_timestamp(), p_may_repeat boolean DEFAULT false
 ) RETURNS text LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN (SELECT CASE WHEN bool_or(w.warning_class = 'wait') THEN 'in_flight'
-                        WHEN bool_or(w.warning_class = 'person' OR w.warning_class = 'repeat' AND NOT p_is_safe_to_repeat)
+                        WHEN bool_or(w.warning_class = 'person' OR w.warning_class = 'repeat' AND NOT p_may_repeat)
                             THEN 'has_warnings' END
               FROM deadletters_get_warnings(p_letter, p_now) w);
 END $$;

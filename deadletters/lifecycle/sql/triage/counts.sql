@@ -37,8 +37,7 @@ BEGIN
       WHERE num_nulls(change.from_status, change.to_status) = 0;
     WITH changed AS (
         SELECT w.dead_letter_id, w.dead_lettered_at, w.generation,
-               w.occurrence_count > o.occurrence_count AND NOT (
-                   w.dead_lettered_at = o.dead_lettered_at AND deadletters_is_probe(w.current_item_id)) AS failed_again,
+               w.occurrence_count > o.occurrence_count AS failed_again,
                w.occurrence_count = o.occurrence_count AND (w.error_fingerprint, w.error_fingerprint_version)
                    <> (o.error_fingerprint, o.error_fingerprint_version) AS refingerprinted,
                o.error_fingerprint AS old_fingerprint, o.error_fingerprint_version AS old_version,

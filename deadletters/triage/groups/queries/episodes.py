@@ -2,7 +2,8 @@
 
 Each letter covers a period that starts with its failure. For a finished letter, it ends EPISODE_QUIET_SECONDS after
 its last failure, or when it was finished if that is later. For an unfinished one, it ends a day after it last failed
-or was sent. Periods that overlap form one episode, so the result does not depend on when or how often it is read.
+or was sent, but not before automation holds it for having waited a day. Periods that overlap form one episode, so the
+result does not depend on when or how often it is read.
 """
 
 from dataclasses import dataclass
@@ -27,13 +28,12 @@ MAX_EARLIER_LETTERS = 10_000
 MIN_LETTERS = 1_000
 """Replaces both limits if the database is too slow for them."""
 
-# A failure counts from its import. Only the first import is used, because a failed probe also sets imported_at.
-_FAILED_AT = """greatest(l.dead_lettered_at,
-    CASE WHEN l.occurrence_count = 1 THEN (l.origin ->> 'imported_at')::timestamptz END)"""
+# A failure counts from its import.
+_FAILED_AT = "greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)"
 _ACTIVE_AT = f"greatest({_FAILED_AT}, l.last_recovery_at)"
 _LETTERS = f"""
 SELECT left(l.message_type, {MAX_TYPE_LENGTH}) AS message_type, l.source_table, l.recovery_status, l.occurrence_count,
-       l.dead_lettered_at, l.first_dead_lettered_at, l.muted_until, l.muted_until_generation,
+       l.dead_lettered_at, l.first_dead_lettered_at, l.due_since, l.muted_until, l.muted_until_generation,
        {_FAILED_AT} AS failed_at, {_ACTIVE_AT} AS active_at,
        greatest(l.recovered_at, l.given_up_at, l.redelivered_at) AS finished_at
   FROM wh_dead_letters l
@@ -45,14 +45,12 @@ _EPISODES_SQL = f"""
 WITH periods AS (
     SELECT CASE WHEN l.occurrence_count > 1 AND l.first_dead_lettered_at > %(since)s THEN l.first_dead_lettered_at
                 WHEN l.failed_at > %(since)s THEN l.failed_at ELSE l.active_at END AS starts_at,
-           CASE WHEN l.recovery_status IN ({OPEN}, {RECOVERING}, {HELD}) THEN l.active_at + %(day)s
+           CASE WHEN l.recovery_status IN ({OPEN}, {RECOVERING}, {HELD})
+                THEN greatest(l.active_at, l.due_since) + %(day)s
                 ELSE greatest(l.failed_at + %(quiet)s, l.active_at, l.finished_at) END AS ends_at,
-           -- A probe can move a letter to a fingerprint for which no failure has been counted.
-           CASE WHEN l.failed_at > %(since)s AND (l.occurrence_count = 1 OR l.dead_lettered_at <= s.last_seen_at)
-                THEN l.failed_at END AS failed_at,
+           CASE WHEN l.failed_at > %(since)s THEN l.failed_at END AS failed_at,
            l.active_at, l.recovery_status, l.message_type, l.source_table,
-           (l.muted_until > %(now)s
-            OR l.muted_until_generation <> '' AND NOT deadletters_has_deployed(l.source_table, l.muted_until_generation)
+           (deadletters_has_own_mute(l.muted_until, l.muted_until_generation, l.source_table, %(now)s)
             OR deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources, ARRAY[l.source_table],
                                     %(now)s)) IS TRUE AS is_muted
       FROM deadletters_failure_groups g JOIN deadletters_group_fingerprints f USING (group_id)
@@ -61,8 +59,6 @@ WITH periods AS (
              ORDER BY l.dead_lettered_at DESC LIMIT %(limit)s)
            UNION ALL
            ({_LETTERS} AND l.dead_lettered_at <= %(since)s ORDER BY l.dead_lettered_at DESC LIMIT %(earlier_limit)s)) l
-      LEFT JOIN deadletters_fingerprint_sources s
-           ON (s.source_table, s.fingerprint, s.version) = (l.source_table, f.fingerprint, f.version)
      WHERE g.group_id = %(group_id)s AND l.active_at > %(since)s AND l.message_type <> %(ignored_type)s
     UNION ALL
     SELECT %(since)s, %(open_until)s::timestamptz, NULL, %(since)s, NULL, NULL, NULL, true

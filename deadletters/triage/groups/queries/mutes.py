@@ -1,4 +1,4 @@
-"""Select muted groups. The rule is `deadletters_is_muted` in `policies.sql`, which recovery also follows."""
+"""Select muted groups. The rule is `deadletters_is_muted` in `restrictions.sql`, which recovery also follows."""
 
 from datetime import datetime
 

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
-from deadletters.lifecycle.rules import Decision
+from deadletters.models import Decision
 from deadletters.triage.groups.queries.waits import GroupWait, count_waits
 
-_SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.SUSPENDED, Decision.IN_FLIGHT)
+_SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.IN_FLIGHT)
 """A letter in a run has a policy too, but a person may have started the run. A fix retries under any policy."""
 
 

@@ -13,8 +13,8 @@ from uuid import UUID
 
 from django.utils import timezone
 
-from deadletters.lifecycle.policies.waits import Wait, list_waits
-from deadletters.lifecycle.rules import Decision
+from deadletters.lifecycle.policies.decisions import LetterDecision, decide
+from deadletters.models import Decision
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
 from queues.db import fetch_all, uuid_array
 
@@ -38,7 +38,7 @@ class GroupWait:
         is_lower_bound: There may be more than `letters`, because not all were examined.
         needs_person: Automation has left the letters to a person.
         is_automatic: The wait ends without a person. Neither is true after a person's own hold, mute or pause.
-        until: The earliest known end of a wait. In a run, this is its start or its next probe.
+        until: The earliest known end of a wait. In a run, this is its start or its next canary.
         letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
         policy_id: The policy of that letter. `policy_name` is not masked.
     """
@@ -68,13 +68,13 @@ def count_waits(
 ) -> dict[UUID, list[GroupWait]]:
     """Return the waits of each group: first those that need a person, and then the largest.
 
-    Makes two queries. If letters are scheduled, it also reads the schedule and the circuit breaker.
+    Makes three queries.
 
     Args:
         group_ids: The groups. One that has no open, held or recovering letter gets an empty list.
         source: The stored name of the only source to count.
         prefix: Count only the message types that start with this.
-        now: The time at which mutes and cooldowns are checked.
+        now: The time at which mutes and delays are checked.
         sample_size: See `SAMPLE_SIZE`. Pass 0 if the numbers of letters do not matter.
     """
     by_group: dict[UUID, list[GroupWait]] = {group_id: [] for group_id in group_ids}
@@ -90,7 +90,7 @@ def count_waits(
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
     alike = defaultdict(list)
-    for wait in list_waits(list(letters), now=now or timezone.now()):
+    for wait in decide(list(letters), now=now or timezone.now()).values():
         if wait.decision is not Decision.INACTIVE:  # It was recovered between the two queries.
             letter = letters[wait.letter_id]
             reason = (wait.decision, wait.needs_person, wait.is_automatic)
@@ -119,6 +119,7 @@ def count_waits(
     return by_group
 
 
-def _get_earliest_end(waits: Iterable[Wait]) -> datetime | None:
+def _get_earliest_end(waits: Iterable[LetterDecision]) -> datetime | None:
     # Pages show this time as the next attempt, which the deadline of a recovery that has been sent is not.
-    return min((wait.until for wait in waits if wait.until and wait.decision is not Decision.SENT), default=None)
+    ends = [wait.waits_until for wait in waits if wait.waits_until and wait.decision is not Decision.SENT]
+    return min(ends, default=None)

@@ -3,7 +3,7 @@
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
-from deadletters.base.filters import SOURCES
+from deadletters.base.filters import SOURCES, get_source_table
 from deadletters.base.filters.fields import MAX_TEXT
 from deadletters.base.filters.letters import OTHER_SOURCES
 from deadletters.connectors.registry import get_connectors
@@ -21,6 +21,14 @@ def list_sources() -> list[str]:
     )
     names = {get_filter_value(table) for table in (*get_connectors(), *stored[:MAX_SOURCES])}
     return sorted(names - {""})
+
+
+def get_source_choices(current: str) -> list[tuple[str | None, str]]:
+    """Return the choices for a `source` column. They include `current`, whose source may have been removed."""
+    names = {get_source_table(name): name for name in sorted({*SOURCES, *list_sources()})}
+    if current:
+        names.setdefault(current, current)
+    return [("", _("All sources")), *names.items()]
 
 
 def get_filter_value(source_table: str) -> str:

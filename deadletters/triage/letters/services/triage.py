@@ -22,6 +22,7 @@ from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
 from deadletters.connectors.refusals import release_rerouted
 from deadletters.lifecycle import transitions
+from deadletters.lifecycle.policies.apply import cancel_unwanted_recoveries
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, Event, get_statuses
 from deadletters.lifecycle.transitions import RecoverResult
@@ -313,6 +314,11 @@ def save_values(
     apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
     if cancels_recovery(values):
         changes |= _cancel_recoveries(letters, changes)
+        if any(change.cancellation for change in changes.values()):
+            cancel_unwanted_recoveries()  # Later letters of their streams must not overtake them.
+    elif values.get("muted_until") or values.get("muted_until_generation"):
+        cancellation = cancel_unwanted_recoveries()
+        changes = {pk: replace(change, cancellation=cancellation.for_letter(pk)) for pk, change in changes.items()}
     if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
     record_changes("triage", changes, actor, reason)
@@ -346,7 +352,9 @@ def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> di
     # `apply_policies` schedules any other open letter.
     columns: dict[str, Any] = {"next_recovery_at": Now() if disposition == Disposition.RETRY_NOW else None}
     if disposition == Disposition.NONE:
-        columns["decided_at"] = Now()
+        columns |= {"decided_at": Now(), "due_since": None}
+    if disposition == Disposition.NONE and not is_reopened:  # Release starts automatic recovery again.
+        columns["recovery_attempts"] = 0
     if "recovery_status" in values:
         columns["last_event"] = Event.REOPEN if is_reopened else _EVENT_BY_STATUS[values["recovery_status"]]
     if is_reopened:

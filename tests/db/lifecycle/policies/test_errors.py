@@ -10,8 +10,7 @@ from deadletters.connectors.remote.services import remove_source
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, VERSION
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.simulate import PolicyChange, simulate
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, RecoveryPolicy, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups.refingerprint import update_groups
 from queues.core.outcomes import FailureReason
@@ -19,7 +18,8 @@ from queues.db import fetch_all, fetch_value
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.protocol import RemoteWorker, acknowledgement, failure
 from tests.support.rows import insert_row
-from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
+from tests.support.scheduling import create_due_letter, refreshed, scan, scheduled_letter_ids
+from tests.support.waiting import MINUTE, run_schedule
 
 pytestmark = pytest.mark.django_db
 
@@ -30,11 +30,11 @@ CAUSED = "\n\nThe above exception was the direct cause of the following exceptio
 
 def opt_in(**fields):
     values = {"source": "billing", "message_type": "billing.charge", "cause": "imported", "max_recoveries": 3}
-    return RecoveryPolicy.objects.create(**values | {"cooldown_seconds": 0} | fields)
+    return RecoveryPolicy.objects.create(**values | {"first_delay_seconds": 0} | fields)
 
 
 def opt_out(**fields):
-    return RecoveryPolicy.objects.create(is_automatic=False, **fields)
+    return RecoveryPolicy.objects.create(mode="manual", **fields)
 
 
 def decide_letter(letter):
@@ -68,32 +68,6 @@ def test_code_does_not_store_a_secret_of_the_payload():
     assert secret not in letter.error_code
 
 
-def test_error_ranks_between_source_and_reason():
-    letter = RemoteWorker().fail(error="OSError [busy]: later")
-    by_precedence = [
-        opt_in(error_class="OSError", error_code="busy"),
-        opt_in(error_class="OSError"),
-        opt_in(error_code="busy"),
-        opt_in(failure_reason=letter.failure_reason),
-        opt_in(source="", error_class="OSError"),
-    ]
-    opt_in(error_class="OSError", error_code="full")
-
-    for policy in by_precedence:
-        assert decide_letter(letter).policy_id == policy.pk
-        policy.delete()
-
-
-def test_exemption_must_lie_within_the_error_of_a_manual_policy():
-    letter = RemoteWorker().fail(error=f"{DECLINED} [try_again]: no")
-    opt_in()
-    never = opt_out(error_class=DECLINED)
-    assert decide_letter(letter).policy_id == never.pk
-
-    exemption = opt_in(error_class=DECLINED, error_code="try_again")
-    assert decide_letter(letter).policy_id == exemption.pk
-
-
 @pytest.mark.parametrize("is_imported", [True, False])
 def test_errors_that_share_a_batch_and_a_fingerprint_follow_their_own_policies(is_imported):
     scope = {} if is_imported else {"source": "wh_inbox", "cause": "terminal"}
@@ -123,10 +97,8 @@ def test_unparsed_letter_waits_only_if_an_error_policy_could_apply():
     declined, other_error = create_due_letter(error=DECLINED), create_due_letter()
     other_type = create_due_letter(message_type="mail.send")
 
-    scan()
-    assert scheduled_letter_ids() == [id_set(other_type)]
+    assert decide_letter(other_type).decision is Decision.DUE
     assert decide_letter(declined).decision is Decision.AWAITS_GROUP
-    assert not fetch_value("SELECT deadletters_is_automatic(%s)", [declined.pk])
 
     update_groups()
     assert [decide_letter(letter).decision for letter in (declined, other_error)] == [Decision.MANUAL, Decision.DUE]
@@ -148,19 +120,18 @@ def test_error_that_sql_replaces_is_checked_before_sending():
 
 
 @pytest.mark.parametrize(("error", "is_resent"), [("OSError", True), (DECLINED, False), ("KeyError", False)])
-def test_probe_is_sent_again_only_if_its_new_error_allows_it(error, is_resent):
+def test_canary_is_sent_again_only_if_its_new_error_allows_it(error, is_resent):
     worker = RemoteWorker()
-    opt_in(error_class="OSError", waits_for_canary=True)
+    opt_in(error_class="OSError")
     opt_in(error_class="KeyError", max_recoveries=0)
     worker.fail(error="OSError")
     update_groups()
     scan()
     dispatch_runs(AMPLE_SECONDS)
-    (probe,) = worker.claim()
-    worker.send(acknowledgement(probe), failure(error=error, token=probe["token"]))
+    (canary,) = worker.claim()
+    worker.send(acknowledgement(canary), failure(error=error, token=canary["token"]))
 
-    RecoveryRun.objects.update(next_probe_at=timezone.now())
-    dispatch_runs(AMPLE_SECONDS)
+    run_schedule(after=MINUTE)
 
     assert bool(worker.claim()) == is_resent
 
@@ -176,47 +147,38 @@ def test_probe_is_sent_again_only_if_its_new_error_allows_it(error, is_resent):
         ("task_raised", False),
     ],
 )
-def test_declaration_covers_a_lost_worker_whatever_it_selects(reason, is_lost):
+def test_third_mode_covers_a_lost_worker_whatever_it_selects(reason, is_lost):
     letter = RemoteWorker().fail(source_reason=reason)
     opt_in(error_class="TimeoutError")
-    policy = opt_in(error_class="OSError", failure_reason=FailureReason.MAX_ATTEMPTS_EXCEEDED, is_safe_to_repeat=True)
+    policy = opt_in(error_class="OSError", failure_reason=FailureReason.MAX_ATTEMPTS_EXCEEDED, mode="repeat")
 
     assert (decide_letter(letter).policy_id == policy.pk) == is_lost
     assert simulate(PolicyChange(before=None, after=policy)).decisions.total() == is_lost
 
 
-@pytest.mark.parametrize(
-    ("error_class", "manual", "wins"),
-    [
-        ("OSError", {"failure_reason": FailureReason.LEASE_EXPIRED, "source": "billing"}, True),
-        ("", {"failure_reason": FailureReason.LEASE_EXPIRED, "source": "billing"}, True),
-        ("OSError", {"error_class": "WorkerLostError"}, True),
-        ("OSError", {"message_type": "billing.charge"}, True),
-        ("OSError", {"message_type": "billing.*"}, False),
-    ],
-)
-def test_manual_policy_that_selects_a_lost_worker_wins(error_class, manual, wins):
-    letter = RemoteWorker().fail(source_reason="worker_lost", error="WorkerLostError")
-    declared, never = opt_in(error_class=error_class, is_safe_to_repeat=True), opt_out(**manual)
-
-    assert decide_letter(letter).policy_id == (never if wins else declared).pk
-
-
-def test_error_policy_covers_a_linked_task_only_with_the_declaration():
+def test_error_policy_covers_a_linked_task_only_in_the_third_mode():
     letter = RemoteWorker().fail(error="OSError")
     DeadLetter.objects.update(origin=letter.origin | {"linked_tasks": [[name, "chain"] for name in "abc"]})
     opt_in(message_type="a", error_class="OSError")
-    opt_in(message_type="b", error_class="KeyError", is_safe_to_repeat=True)
+    opt_in(message_type="b", error_class="KeyError", mode="repeat")
     opt_in(message_type="c")
     opt_out(error_class=DECLINED)
 
     assert fetch_value("SELECT deadletters_get_manual_links(%s)", [letter.pk]) == ["a"]
 
 
-def test_removing_a_source_withdraws_its_declarations(admin_user):
+def test_removing_a_source_ends_its_third_mode(admin_user):
     RemoteWorker()
-    opt_in(is_safe_to_repeat=True)
+    opt_in(mode="repeat")
 
     remove_source(user=admin_user, name="billing")
 
-    assert not RecoveryPolicy.objects.filter(is_safe_to_repeat=True).exists()
+    assert not RecoveryPolicy.objects.filter(mode="repeat").exists()
+
+
+@pytest.mark.parametrize(("code", "is_selected"), [("", True), ("busy", True), ("full", False)])
+def test_policy_selects_an_error_code(code, is_selected):
+    letter = RemoteWorker().fail(error="OSError [busy]: later")
+    policy = opt_in(error_class="OSError", error_code=code)
+
+    assert (decide_letter(letter).policy_id == policy.pk) == is_selected

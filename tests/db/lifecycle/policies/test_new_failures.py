@@ -2,7 +2,7 @@
 
 import json
 from datetime import timedelta
-from uuid import UUID, uuid4
+from uuid import uuid4
 
 import pytest
 from django.utils import timezone
@@ -91,10 +91,8 @@ REPEATABLE = [fail_in_drainer, fail_in_perspective, fail_by_sql, fail_manually, 
 EVERY_WAY = pytest.mark.parametrize("fail", [*REPEATABLE, fail_on_receipt])
 
 
-def set_policies(recoveries, action="give_up", cooldown=0):
-    RecoveryPolicy.objects.update(
-        is_automatic=True, max_recoveries=recoveries, exhausted_action=action, cooldown_seconds=cooldown
-    )
+def set_policies(recoveries, delay=0):
+    RecoveryPolicy.objects.update(mode="recover", max_recoveries=recoveries, first_delay_seconds=delay)
 
 
 def create_letter_by(fail, message_id=None):
@@ -114,40 +112,36 @@ def get_statuses():
 
 
 @EVERY_WAY
-@pytest.mark.parametrize(
-    ("action", "status"), [("hold", RecoveryStatus.HELD), ("give_up", RecoveryStatus.PERMANENTLY_FAILED)]
-)
-def test_policy_without_recoveries_closes_the_letter(fail, action, status, sql):
-    set_policies(0, action)
+def test_policy_without_recoveries_holds_the_letter(fail, sql):
+    set_policies(0)
 
     letter = create_letter_by(fail)
 
-    assert (letter.recovery_status, letter.next_recovery_at) == (status, None)
-    assert bool(sql("SELECT 1 FROM queues_stream_blocks")) is (fail is fail_in_perspective and action == "hold")
+    assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.HELD, None)
+    assert bool(sql("SELECT 1 FROM queues_stream_blocks")) is (fail is fail_in_perspective)
 
 
 @EVERY_WAY
 def test_policy_schedules_the_first_recovery(fail):
-    set_policies(1, cooldown=3600)
+    set_policies(1, delay=3600)
 
     letter = create_letter_by(fail)
 
-    assert timedelta(minutes=30) <= letter.next_recovery_at - letter.dead_lettered_at <= timedelta(minutes=61)
+    assert timedelta(minutes=60) <= letter.next_recovery_at - letter.dead_lettered_at <= timedelta(minutes=61)
 
 
 @pytest.mark.sweep
 @EVERY_WAY
 @pytest.mark.parametrize("recoveries", [0, 1])
 @pytest.mark.parametrize("restriction", ["hold", *MUTES])
-def test_new_letter_of_a_restricted_group_is_neither_given_up_nor_sent(fail, recoveries, restriction, operator, sql):
-    set_policies(1, cooldown=3600)
+def test_new_letter_of_a_restricted_group_is_neither_exhausted_nor_sent(fail, recoveries, restriction, operator, sql):
+    set_policies(1, delay=3600)
     create_letter_by(fail)
     change_only_group(operator, MUTES.get(restriction, HOLD))
     set_policies(recoveries)
     apply.enqueue_policy_update(PolicyScope(cause=DeadLetter.objects.get().cause))
 
     fail(uuid4())
-    assert RecoveryStatus.PERMANENTLY_FAILED not in get_statuses()
     refingerprint.update_groups()
     tasks.recover_due()
 
@@ -161,7 +155,7 @@ def test_new_letter_of_a_restricted_group_is_neither_given_up_nor_sent(fail, rec
 @pytest.mark.parametrize(
     ("on_letter", "on_group", "status"),
     [
-        ({}, {}, RecoveryStatus.PERMANENTLY_FAILED),
+        ({}, {}, RecoveryStatus.HELD),
         ({}, {**HOLD, "held_at": timezone.now()}, RecoveryStatus.HELD),
         ({}, MUTES["time"], RecoveryStatus.PENDING),
         (HOLD, {}, RecoveryStatus.HELD),
@@ -171,7 +165,7 @@ def test_new_letter_of_a_restricted_group_is_neither_given_up_nor_sent(fail, rec
     ],
 )
 def test_repeated_failure_follows_operators_before_the_policy(fail, on_letter, on_group, status):
-    set_policies(1, cooldown=3600)
+    set_policies(1, delay=3600)
     letter = create_letter_by(fail)
     DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERING, **on_letter)
     FailureGroup.objects.update(row_version=2, **on_group)  # The change has not reached the letter.
@@ -182,17 +176,8 @@ def test_repeated_failure_follows_operators_before_the_policy(fail, on_letter, o
     assert (letter.recovery_status, letter.occurrence_count) == (status, 2)
 
 
-def test_giving_up_a_recovered_message_unblocks_its_stream(sql):
-    letter = create_letter_by(fail_in_perspective)
-    set_policies(0)
-
-    fail_in_perspective(letter.source_id)
-
-    assert sql("SELECT held_by FROM wh_streams WHERE stream_id = %s", UUID(int=9)) == [{"held_by": None}]
-
-
 @pytest.mark.parametrize(
-    ("on_group", "outcome"), [({**HOLD, "held_at": timezone.now()}, "held"), (MUTES["time"], "muted")]
+    ("on_group", "outcome"), [({**HOLD, "held_at": timezone.now()}, "group_held"), (MUTES["time"], "muted")]
 )
 def test_scheduled_recovery_checks_the_group_when_it_sends(on_group, outcome, sql):
     letter = create_letter_by(fail_in_drainer)
@@ -219,7 +204,7 @@ def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sq
     RecoveryPolicy.objects.filter(failure_reason=FailureReason.THROTTLED).update(max_recoveries=0)
     statuses = {
         ("other", FailureReason.UNKNOWN): RecoveryStatus.PENDING,
-        ("other", FailureReason.THROTTLED): RecoveryStatus.PERMANENTLY_FAILED,
+        ("other", FailureReason.THROTTLED): RecoveryStatus.HELD,
         ("held", FailureReason.UNKNOWN): RecoveryStatus.HELD,
         ("held", FailureReason.THROTTLED): RecoveryStatus.HELD,
     }
@@ -245,8 +230,8 @@ def import_old_failure(days):
 
 
 @pytest.mark.parametrize("event", ["failure", "assign", "release", "policy"])
-def test_cooldown_of_an_imported_letter_counts_from_its_import(event, operator):
-    set_policies(3, cooldown=3600)
+def test_delay_of_an_imported_letter_counts_from_its_import(event, operator):
+    set_policies(3, delay=3600)
     started_at = timezone.now()
     letter = import_old_failure(days=3)
 

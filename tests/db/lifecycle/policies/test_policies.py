@@ -6,8 +6,8 @@ from uuid import UUID
 import pytest
 
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, Disposition, RecoveryPolicy, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, Disposition, RecoveryPolicy, RecoveryStatus
+from deadletters.triage.groups import rollup
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.factories import NOON, create_letter
 
@@ -18,6 +18,7 @@ LATER, EARLIER = NOON + timedelta(hours=2), NOON - timedelta(hours=2)
 
 def decide_letter(*, reschedule=False, **fields):
     letter = create_letter(**{"dead_lettered_at": EARLIER, "next_recovery_at": EARLIER, **fields})
+    rollup.roll_up()
     return decide([letter.pk], now=NOON, reschedule=reschedule)[letter.pk]
 
 
@@ -32,12 +33,12 @@ def decide_letter(*, reschedule=False, **fields):
         ({"muted_until_generation": "v9", "muted_until": LATER}, "awaits_build", LATER),
         ({"recovery_attempts": 1}, "exhausted", None),
         ({"recovery_attempts": 1, "muted_until": LATER}, "muted", LATER),
-        ({"recovery_attempts": 1, "decided_at": NOON}, "no_retries_left", None),
-        ({"recovery_attempts": 3, "failure_reason": FailureReason.THROTTLED}, "given_up", None),
+        ({"recovery_attempts": 1, "decided_at": NOON}, "exhausted", None),
+        ({"recovery_attempts": 3, "failure_reason": FailureReason.THROTTLED}, "exhausted", None),
         ({"failure_reason": FailureReason.VALIDATION_ERROR}, "exhausted", None),
         ({"failure_reason": 77}, "due", EARLIER),
         ({"cause": "of_the_future"}, "manual", None),
-        ({"cause": "no_handler"}, "awaits_handler", None),
+        ({"cause": "no_handler", "next_recovery_at": None}, "awaits_handler", None),
         ({"cause": None}, "due", EARLIER),
         ({"cause": None, "failure_reason": FailureReason.LEASE_EXPIRED}, "manual", None),
         ({"source_table": "elsewhere"}, "unsupported", None),
@@ -57,22 +58,22 @@ def test_decision(fields, decision, next_check):
     assert (row.decision, row.next_recovery_at) == (decision, next_check)
 
 
-def test_only_exhausted_attempts_are_recovered_by_default():
+def test_only_exhausted_attempts_and_missing_handlers_are_recovered_by_default():
     automatic = {cause for cause in Cause if decide_letter(cause=cause).max_recoveries is not None}
 
-    assert automatic == {Cause.ATTEMPTS_EXHAUSTED}
+    assert automatic == {Cause.ATTEMPTS_EXHAUSTED, Cause.NO_HANDLER}
 
 
-@pytest.mark.parametrize(("attempts", "hours"), [(0, 1), (1, 2), (4, 16), (5, 24), (10**9, 24)])
+@pytest.mark.parametrize(("attempts", "minutes"), [(0, 1), (1, 2), (4, 16), (7, 120), (10**9, 120)])
 @pytest.mark.parametrize(("id_suffix", "share"), [(0, 0.5), (2**31, 0.75)])
-def test_cooldown_doubles_up_to_one_day_and_is_shortened_by_up_to_half(attempts, hours, id_suffix, share):
-    RecoveryPolicy.objects.update(max_recoveries=2 * 10**9)
+def test_delay_doubles_up_to_two_hours_and_is_shortened_by_up_to_half(attempts, minutes, id_suffix, share):
+    RecoveryPolicy.objects.update(max_recoveries=2 * 10**9, first_delay_seconds=60)
 
     row = decide_letter(
         reschedule=True, dead_letter_id=UUID(int=id_suffix), dead_lettered_at=NOON, recovery_attempts=attempts
     )
 
-    assert row.next_recovery_at == NOON + timedelta(hours=hours) * share
+    assert row.next_recovery_at == NOON + timedelta(minutes=max(minutes * share, 1))
 
 
 def test_letter_without_a_policy_stays_open():

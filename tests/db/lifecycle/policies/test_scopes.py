@@ -11,9 +11,8 @@ from deadletters.contents.errors import fingerprints
 from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.simulate import Effect, PolicyChange, apply_change, simulate
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, OperatorAction, RecoveryPolicy, RecoveryStatus
-from queues.core.outcomes import FailureReason
+from deadletters.models import DeadLetter, Decision, OperatorAction, RecoveryPolicy, RecoveryStatus
+from queues.core.outcomes import Cause, FailureReason
 from queues.db import fetch_all
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import MemoryConnector, build_message
@@ -27,12 +26,12 @@ INBOX = "wh_inbox"
 
 
 def opt_in(message_type="", **fields):
-    values = {"name": "ours", "cause": "attempts_exhausted", "max_recoveries": 3, "cooldown_seconds": 0, **fields}
+    values = {"name": "ours", "cause": "attempts_exhausted", "max_recoveries": 3, "first_delay_seconds": 0, **fields}
     return RecoveryPolicy.objects.create(message_type=message_type, **values)
 
 
 def opt_out(message_type="", **fields):
-    return RecoveryPolicy.objects.create(name="never", message_type=message_type, is_automatic=False, **fields)
+    return RecoveryPolicy.objects.create(name="never", message_type=message_type, mode="manual", **fields)
 
 
 def decide_letter(letter):
@@ -63,49 +62,6 @@ def test_only_the_asterisk_is_a_wildcard(pattern, matching, other):
     assert decide_letter(create_letter(message_type=other)).policy_id != policy.pk
 
 
-def test_most_specific_policy_applies():
-    letter = create_letter(message_type="mail.send", failure_reason=FailureReason.THROTTLED)
-    longest_pattern = opt_in("mail.send*")
-    by_precedence = [
-        opt_in("mail.send"),
-        longest_pattern,
-        opt_in("mail.*", source=INBOX),
-        opt_in("mail.*", failure_reason=FailureReason.THROTTLED),
-        opt_in("mail.*"),
-        opt_in("*.send"),
-        opt_in(source=INBOX),
-        RecoveryPolicy.objects.get(name="throttled"),
-    ]
-
-    for policy in by_precedence:
-        assert decide_letter(letter).policy_id == policy.pk
-        policy.delete()
-
-
-@pytest.mark.parametrize(
-    ("manual", "automatic", "is_exempt"),
-    [
-        (("", "billing.*"), ("", "billing.send_invoice"), True),
-        (("", "billing.*"), ("", "billing.send_*"), True),
-        (("", "billing.*"), ("", "billing.*"), True),
-        (("", "billing.*"), (INBOX, "billing.*"), True),
-        ((INBOX, ""), (INBOX, "billing.*"), True),
-        (("", "billing.*"), (INBOX, ""), False),
-        (("", "billing.*"), (INBOX, "bill*"), False),
-        (("", "billing.*"), ("", "*.send_invoice"), False),
-        (("", "*invoice"), ("", "billing.send_*"), False),
-        ((INBOX, ""), ("", "billing.send_invoice"), False),
-        (("", "billing.send_invoice"), (INBOX, "billing.send_invoice*"), False),
-    ],
-)
-def test_exemption_must_lie_within_the_manual_policy(manual, automatic, is_exempt):
-    exemption, never = opt_in(automatic[1], source=automatic[0]), opt_out(manual[1], source=manual[0])
-
-    row = decide_letter(create_letter(message_type="billing.send_invoice"))
-
-    assert row.policy_id == (exemption if is_exempt else never).pk
-
-
 @pytest.mark.parametrize(
     "fields",
     [
@@ -120,14 +76,13 @@ def test_one_policy_opts_out_every_cause(fields):
     opt_out("billing.*", source=INBOX)
     letter = create_due_letter(message_type="billing.charge", **fields)
 
-    assert fetch_all("SELECT deadletters_is_automatic(%s)", [letter.pk]) == [(False,)]
     scan()
 
     assert not scheduled_letter_ids()
     assert (refreshed(letter).recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
 
 
-def test_imported_letters_stay_manual_unless_a_policy_names_their_cause():
+def test_imported_letters_stay_manual_unless_a_policy_covers_them():
     opt_in("mail.*")
     opt_in("mail.*", source="shop", cause="imported")
 
@@ -205,3 +160,22 @@ def test_new_source_does_not_inherit_the_opt_in_of_a_removed_one(admin_user):
     assert decide_letter(MemoryConnector("shop").add()).decision is Decision.MANUAL
     assert RecoveryPolicy.objects.get(pk=other.pk).is_automatic
     assert OperatorAction.objects.get(action="policy_changed").after["id"] == policy.pk
+
+
+def test_first_matching_policy_decides_and_the_defaults_come_last():
+    letter = create_letter(message_type="shop.charge", failure_reason=FailureReason.THROTTLED)
+    opt_in("mail.*", position=0)
+    exact = opt_in("shop.charge", source=INBOX, position=300)
+    in_order = [opt_out("*.charge", position=100), opt_in("shop.*", position=200), exact]
+
+    for policy in [*in_order, RecoveryPolicy.objects.get(name="throttled")]:
+        assert decide_letter(letter).policy_id == policy.pk
+        policy.delete()
+
+
+def test_automatic_policy_without_a_cause_covers_only_ordinary_failures():
+    policy = opt_in("shop.*", cause="")
+
+    covered = {cause for cause in Cause if decide_letter(create_letter(cause=cause)).policy_id == policy.pk}
+
+    assert covered == {Cause.ATTEMPTS_EXHAUSTED, Cause.IMPORTED}

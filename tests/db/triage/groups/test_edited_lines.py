@@ -19,7 +19,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def fail():
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
     worker = RemoteWorker()
 
     def report(line, build="1", *, function="quote", is_grouped=True):

@@ -10,8 +10,15 @@ from django.utils import timezone
 from deadletters.lifecycle.policies import apply, queries
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.queries import PolicyScope
-from deadletters.lifecycle.rules import Decision
-from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
+from deadletters.models import (
+    DeadLetter,
+    Decision,
+    Disposition,
+    FailureGroup,
+    PolicyUpdateJob,
+    RecoveryPolicy,
+    RecoveryStatus,
+)
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups import services as group_services
 from deadletters.triage.letters import services
@@ -177,7 +184,7 @@ def time_out(letter: DeadLetter, sql: Any) -> None:
 def recovering_letter(operator, sql):
     move_with_sql(insert_row("wh_inbox"))
     refingerprint.update_groups()
-    RecoveryPolicy.objects.update(is_automatic=True, max_recoveries=3)
+    RecoveryPolicy.objects.update(mode="recover", max_recoveries=3)
     letter = DeadLetter.objects.get()
     assert services.recover(dead_letter_id=letter.pk, user=operator).is_sent
     return letter
@@ -301,9 +308,7 @@ def test_policy_update_is_idempotent(sql):
     exhausted = create_recent_letter(recovery_attempts=1)
     early = create_recent_letter()
     closed = create_recent_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
-    RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(
-        cooldown_seconds=60, exhausted_action="give_up"
-    )
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(first_delay_seconds=60)
 
     for _ in range(2):
         apply.enqueue_policy_update(PolicyScope(cause="attempts_exhausted"))
@@ -311,21 +316,21 @@ def test_policy_update_is_idempotent(sql):
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 
     assert [get_state(letter) for letter in (exhausted, early, closed)] == [
-        (RecoveryStatus.PERMANENTLY_FAILED, Disposition.NONE),
+        (RecoveryStatus.HELD, Disposition.NONE),
         OPEN,
         (RecoveryStatus.PERMANENTLY_FAILED, Disposition.NONE),
     ]
-    assert timedelta(seconds=30) <= early.next_recovery_at - early.dead_lettered_at <= timedelta(seconds=60)
+    assert early.next_recovery_at - early.dead_lettered_at == timedelta(seconds=60)
     assert versions == list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
     assert DeadLetter.objects.get(pk=exhausted.pk).row_version == 2
 
 
 @pytest.mark.parametrize(
     ("fields", "is_scheduled"),
-    [({}, True), ({"recovery_attempts": 1}, False), ({"cause": "terminal"}, False), ({"failure_reason": 4}, False)],
+    [({}, True), ({"recovery_attempts": 1}, True), ({"cause": "terminal"}, False), ({"failure_reason": 4}, False)],
     ids=["recoveries left", "exhausted", "never automatic", "without recoveries"],
 )
-def test_released_letter_is_scheduled_if_recoveries_remain(operator, fields, is_scheduled):
+def test_released_letter_is_scheduled_if_its_policy_sends_letters(operator, fields, is_scheduled):
     letter = create_recent_letter(
         status=RecoveryStatus.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY, **fields
     )

@@ -27,7 +27,7 @@ UNKNOWN = "shop.UnknownProduct [{0}]: {0}"
 @pytest.fixture
 def fail():
     worker = RemoteWorker()
-    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
 
     def report(template, *values):
         return [worker.fail(id=uuid4().hex, error=format_error("ship", error=template.format(v))) for v in values]

@@ -15,7 +15,6 @@ from deadletters.models import (
     FailureGroup,
     GroupState,
     ItemState,
-    RunKind,
     RunState,
 )
 from deadletters.models.run_reasons import PauseReason
@@ -23,7 +22,6 @@ from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.queries.waits import count_waits
 from queues.db import execute, fetch_value
-from tests.db.recovery.test_scheduler_suspension import create_past_scan
 from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.protocol import RemoteWorker
 
@@ -31,7 +29,13 @@ pytestmark = pytest.mark.django_db
 
 TOMORROW = timezone.now() + timedelta(days=1)
 PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)
-PROBING = {"waiting_since": NOON, "next_probe_at": TOMORROW, "wait_ends_at": TOMORROW}
+CLOSED_GATE = {
+    "starts_at": NOON,
+    "has_gate": True,
+    "waiting_since": NOON,
+    "next_canary_at": TOMORROW,
+    "wait_ends_at": TOMORROW,
+}
 IN_FLIGHT = [{"code": "in_flight", "text": "Queued", "since": TOMORROW.isoformat()}]
 
 
@@ -59,7 +63,6 @@ def classify(**options):
         ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", PERSON),
         ({"warnings": IN_FLIGHT}, "in_flight", PERSON),
         ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", PERSON),
-        ({"warnings": IN_FLIGHT, "next_recovery_at": TOMORROW}, "in_flight", AUTOMATIC),
         ({"recovery_status": RECOVERING}, "sent", AUTOMATIC),
         ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", SET_ASIDE),
         ({"cause": "terminal", "muted_until": TOMORROW}, "manual", SET_ASIDE),
@@ -78,7 +81,7 @@ def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
     ("fields", "expected"),
     [
         ({"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
-        ({"state": RunState.READY}, {"manual": PERSON}),
+        ({"state": RunState.READY, "starts_at": None}, {"manual": PERSON}),
         ({"state": RunState.PAUSED}, {"run_paused": SET_ASIDE}),
         ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, {"run_paused": PERSON}),
     ],
@@ -86,7 +89,7 @@ def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
 def test_letter_in_a_run_follows_the_run(fields, expected):
     create_letter(cause="terminal")
     refingerprint.update_groups()
-    create_run(list(DeadLetter.objects.all()), **fields)
+    create_run(list(DeadLetter.objects.all()), **{"starts_at": NOON} | fields)
 
     assert classify() == expected
 
@@ -100,15 +103,6 @@ def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted(
     assert classify() == {"muted": SET_ASIDE}
 
 
-def test_run_of_a_policy_cannot_probe_while_the_schedule_is_disabled():
-    create_scheduled()
-    create_run(list(DeadLetter.objects.all()), kind=RunKind.SCHEDULE, state=RunState.RUNNING, **PROBING)
-    assert classify() == {"in_run": AUTOMATIC}
-
-    PeriodicTask.objects.update(enabled=False)
-    assert classify() == {"schedule_disabled": PERSON}
-
-
 def mark_fixed():
     refingerprint.update_groups()
     FailureGroup.objects.update(state=GroupState.FIXED, fixed_in_generation="next")
@@ -119,7 +113,6 @@ def mark_fixed():
     [
         ({}, {"awaits_build": AUTOMATIC}),
         ({"recovery_status": HELD, "hold_reason": "exhausted"}, {"awaits_build": AUTOMATIC}),
-        ({"recovery_status": HELD, "hold_reason": "exhausted", "repeat_count": 10}, {"exhausted": PERSON}),
         ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, {"has_warnings": PERSON}),
         ({"generation": "unversioned"}, {"manual": PERSON}),
         ({"muted_until": TOMORROW}, {"manual": SET_ASIDE}),
@@ -167,14 +160,14 @@ def test_letter_needs_a_person_again_if_the_fix_is_a_build_of_another_source():
     assert classify() == {"manual": PERSON}
 
 
-@pytest.mark.parametrize(("fields", "decision"), [({}, "schedule_disabled"), ({"cause": "terminal"}, "manual")])
-def test_fix_is_not_automatic_while_the_schedule_is_disabled(fields, decision):
+@pytest.mark.parametrize("fields", [{}, {"cause": "terminal"}])
+def test_fix_is_not_automatic_while_the_schedule_is_disabled(fields):
     create_scheduled()
     DeadLetter.objects.update(**fields)
     mark_fixed()
     PeriodicTask.objects.update(enabled=False)
 
-    assert classify() == {decision: PERSON}
+    assert classify() == {"schedule_disabled": PERSON}
 
 
 @pytest.mark.parametrize(
@@ -189,20 +182,12 @@ def test_fix_is_not_automatic_while_the_schedule_is_disabled(fields, decision):
         ),
     ],
 )
-def test_failed_probe_follows_its_run_before_the_run_takes_it_back(cause, fields, expected):
-    run = create_run(create_scheduled(), states=[ItemState.FAILED_AGAIN], **PROBING, **fields)
+def test_failed_canary_follows_its_run_before_the_run_takes_it_back(cause, fields, expected):
+    run = create_run(create_scheduled(), states=[ItemState.FAILED_AGAIN], **CLOSED_GATE, **fields)
+    run.items.update(sends_left=9)
     DeadLetter.objects.update(cause=cause, current_item_id=run.items.get().pk)
 
     assert classify() == expected
-
-
-def test_suspension_ends_by_itself():
-    create_scheduled()
-    DeadLetter.objects.update(next_recovery_at=NOON)
-    for minutes in (1, 2, 3):
-        create_past_scan(minutes, 1, 1)
-
-    assert classify() == {"suspended": AUTOMATIC}
 
 
 def test_waits_are_filtered_by_source_and_prefix():

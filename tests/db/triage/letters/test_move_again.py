@@ -7,10 +7,12 @@ from contextlib import closing
 
 import pytest
 from django.db import IntegrityError, connection, transaction
+from django.db.models.functions import Now
 
 from deadletters.common.failures.failure import Failure
 from deadletters.lifecycle.transitions import recover
-from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence
+from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence, RecoveryPolicy
+from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.store import Store
 from queues.core.dead_letters import FailedMessage
 from queues.core.outcomes import Cause, FailureReason
@@ -30,11 +32,14 @@ def fail_again(letter_id, *, generation="build-1", error="boom"):
 
 
 def recover_as_scheduler(letter_id):
+    update_groups()
+    DeadLetter.objects.update(next_recovery_at=Now())
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, 'schedule', p_scheduled => true)", [letter_id])
 
 
 def test_only_scheduled_recoveries_count_towards_the_limit():
+    RecoveryPolicy.objects.update(max_recoveries=5)
     letter_id = move_with_sql(insert_row("wh_inbox"))
     for count in (1, 2, 3):
         recover_as_scheduler(letter_id)
@@ -44,17 +49,6 @@ def test_only_scheduled_recoveries_count_towards_the_limit():
     recover(letter_id, "ann")
     fail_again(letter_id)
     assert DeadLetter.objects.get().recovery_attempts == 3, "a manual recovery does not count"
-
-
-def test_first_failure_on_a_new_build_resets_the_limit():
-    letter_id = move_with_sql(insert_row("wh_inbox"))
-    recover_as_scheduler(letter_id)
-    fail_again(letter_id, generation="build-2")
-    assert DeadLetter.objects.get().recovery_attempts == 0
-
-    recover_as_scheduler(letter_id)
-    fail_again(letter_id, generation="build-1")
-    assert DeadLetter.objects.get().recovery_attempts == 1, "a rollback is not a new build"
 
 
 @pytest.mark.parametrize(

@@ -157,6 +157,15 @@ def charge_card(port, recipient):
     send_receipt(port, recipient)
 
 
+def charge_and_fail():
+    record("charged", app.current_worker_task.request)
+    raise ConnectionError("The receipt was not sent")
+
+
+task(charge_and_fail)
+task(charge_and_fail, name="charge_and_retry", autoretry_for=[ConnectionError], max_retries=3, default_retry_delay=0)
+
+
 class CustomRequest(Request):
     def on_failure(self, *args, **kwargs):
         ledger.write("custom_request", self.id)

@@ -65,6 +65,8 @@ def apply(message):
     log_start(message)
     if message.payload == "gate":
         wait_for_gate()
+    if message.payload == "outage" and not get_path("gate").exists():
+        raise ConnectionError("The rates are unavailable")
     write(message)
 
 

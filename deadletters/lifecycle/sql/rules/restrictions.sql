@@ -1,0 +1,141 @@
+-- What keeps automation from sending a letter, whatever its policy says. These functions take no locks.
+--
+-- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+
+-- Returns whether a group's mute applies at p_now to each of p_sources. The first three arguments are the group's
+-- muted_until, muted_until_generation and muted_sources. recovery/builds.py ends a mute whose build is deployed.
+CREATE FUNCTION deadletters_is_muted(
+    p_until timestamptz, p_until_build text, p_muted_sources text[], p_sources text[], p_now timestamptz
+) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (p_until > p_now OR p_until_build <> '') IS TRUE AND (p_muted_sources IS NULL OR p_sources <@ p_muted_sources)
+$$;
+
+-- Returns whether a letter has a mute of its own. The first two arguments are its muted_until and muted_until_generation.
+CREATE FUNCTION deadletters_has_own_mute(p_until timestamptz, p_until_build text, p_source text, p_now timestamptz)
+RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (p_until > p_now OR CASE WHEN p_until_build <> '' THEN NOT deadletters_has_deployed(p_source, p_until_build) END) IS TRUE
+$$;
+
+-- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
+-- it has been copied to the letter. No row if the letter does not exist.
+--
+-- restriction: the first Decision (models/decisions.py) that applies, or NULL. "Retry now" overrides all but holds and
+--     warnings. 'exhausted' comes last, because it is the only one that a build retry overrides.
+-- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
+-- own_disposition: the letter's disposition, unless that is a hold copied from a group.
+-- holding_group: the group whose hold applies.
+-- muted_until: the end of the letter's mute or its group's, whichever is later.
+-- fixed_in, fixed_at: the build in which the letter's group is marked as fixed, and since when.
+CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
+RETURNS TABLE (
+    restriction text, hold_reason text, own_disposition integer, group_id uuid, holding_group uuid, is_muted boolean,
+    muted_until timestamptz, fixed_in text, fixed_at timestamptz
+) LANGUAGE sql STABLE AS $$
+    SELECT CASE
+           WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
+           WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
+           WHEN holder.group_id IS NOT NULL THEN 'group_held'
+           WHEN hold.reason <> 'exhausted' THEN hold.reason
+           WHEN warned.restriction IS NOT NULL THEN warned.restriction
+           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
+           WHEN l.origin ? 'linked_tasks'
+                AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
+           WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
+                SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
+                 WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
+               THEN 'awaits_build'
+           WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
+           -- A new fingerprint may yet inherit a hold, or the triage of an upgraded group. See triage/groups/refingerprint.py.
+           WHEN l.error_fingerprint_version > 2
+                AND (EXISTS (SELECT FROM deadletters_failure_groups h
+                              WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
+                     OR EXISTS (SELECT FROM deadletters_failure_groups u WHERE u.upgraded_at IS NOT NULL))
+                AND (SELECT f.site FROM deadletters_group_fingerprints f
+                      WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL
+               THEN 'awaits_group'
+           ELSE hold.reason
+           END,
+           hold.reason, own.disposition, g.group_id, holder.group_id,
+           g.is_muted IS TRUE OR deadletters_has_own_mute(l.muted_until, l.muted_until_generation, l.source_table, p_now),
+           greatest(l.muted_until, g.muted_until), g.fixed_in, g.state_at
+      FROM wh_dead_letters l
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN l.recovery_status <> {{RecoveryStatus.HELD}} THEN NULL
+                       WHEN l.hold_reason = ANY ({{hold_reasons}}) THEN l.hold_reason
+                       WHEN l.operator_disposition <> {{Disposition.HOLD_INDEFINITELY}} THEN 'inspect' END AS reason) hold
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN deadletters_may_have_warnings(l)
+                       THEN deadletters_get_warning_restriction(
+                            l.dead_letter_id, p_now,
+                            l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
+                  END AS restriction) warned
+      LEFT JOIN LATERAL (
+           SELECT g.group_id, g.state_at, covers.mute AS is_muted,
+                  CASE WHEN covers.hold THEN g.held_at END AS held_at,
+                  CASE WHEN covers.mute THEN g.muted_until END AS muted_until,
+                  CASE WHEN covers.mute THEN g.muted_until_generation END AS muted_until_generation,
+                  CASE WHEN covers.fix AND g.state = 'fixed' THEN g.fixed_in_generation END AS fixed_in
+             FROM deadletters_failure_groups g
+            -- The decision of a user with limited permissions covers only the letters of their sources.
+            CROSS JOIN LATERAL (
+                  SELECT (l.source_table = ANY (g.held_sources)) IS NOT FALSE AS hold,
+                         deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
+                                              ARRAY[l.source_table], p_now) AS mute,
+                         (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS fix) covers
+            WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
+                                 WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
+            LIMIT 1) g ON true
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN l.held_by_group IS NOT NULL AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}
+                       THEN {{Disposition.NONE}} ELSE l.operator_disposition END AS disposition) own
+     CROSS JOIN LATERAL (
+           SELECT CASE
+                  WHEN own.disposition <> {{Disposition.NONE}} THEN NULL
+                  -- A copied hold stays with the letter if it fails with another error.
+                  WHEN l.held_by_group IS NOT NULL AND (
+                       SELECT h.held_at FROM deadletters_failure_groups h WHERE h.group_id = l.held_by_group) IS NOT NULL
+                      THEN l.held_by_group
+                  -- Releasing a single letter overrides its group's hold until the letter fails again. Reopening
+                  -- also sets decided_at, but copies the hold, so that the case above applies.
+                  WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
+                  WHEN g.held_at IS NOT NULL THEN g.group_id
+                  END AS group_id) holder
+     WHERE l.dead_letter_id = p_letter
+     LIMIT 1
+$$;
+
+-- Returns the first letter of a letter's stream that is open or held, if that is an earlier one; else no row.
+CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS SETOF uuid
+LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
+BEGIN
+    RETURN QUERY
+    SELECT first.dead_letter_id
+      FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
+     CROSS JOIN LATERAL (
+           SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
+            WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
+              AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+              AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
+            ORDER BY 1, 2, 3 LIMIT 1) first
+     WHERE (first.position, first.first_dead_lettered_at, first.dead_letter_id)
+           < (l.position, l.first_dead_lettered_at, l.dead_letter_id);
+END $$;
+
+-- Returns whether a policy's recovery, or a retry on p_build, is still wanted. It ignores order, and the first
+-- delay unless a policy has just changed.
+--
+-- p_build: NULL for a policy's recovery, which has been counted already.
+CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_now timestamptz) RETURNS boolean
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM wh_dead_letters l, deadletters_get_policy(l) p, deadletters_get_restriction(p_letter, p_now) r
+         WHERE l.dead_letter_id = p_letter AND nullif(r.restriction, 'exhausted') IS NULL
+           AND CASE WHEN p_build IS NULL THEN l.recovery_attempts <= p.max_recoveries
+                         AND NOT EXISTS (SELECT FROM deadletters_get_gate(r.group_id, l.source_table) g WHERE g.is_paused) AND (
+                         greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
+                         + p.first_delay_seconds * interval '1 second' <= p_now
+                         OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))
+                    ELSE p.is_automatic OR EXISTS (SELECT FROM deadletters_failure_groups g
+                                                    WHERE g.group_id = r.group_id AND g.fixed_in_generation = p_build) END);
+END $$;

@@ -1,0 +1,417 @@
+"""The gate of a run that waits for an error to clear: every policy's run, and a manual one with `wait_seconds`.
+
+A closed gate sends one due letter a minute, the *canary*. A success opens it, and the run's letters go through the
+usual window. The stop rule closes it again, and so does running out of letters.
+
+Every waiting item is due. The scheduler adds a policy's letters, and a manual run takes back its own failed items.
+The caller of each function that takes a run has locked it.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from uuid import UUID
+
+from django.db.models import DateTimeField, Exists, F, Max, OuterRef, Q, QuerySet, Value
+from django.db.models.fields.json import KT
+from django.db.models.functions import Cast, Coalesce, Greatest, Now
+from django.utils.translation import gettext as _
+
+from deadletters.audit.log import Actor, record, record_many
+from deadletters.base.wakeups import wake_dispatcher, wake_dispatcher_after
+from deadletters.common.failures.warnings import WarningCode
+from deadletters.conf import conf
+from deadletters.connectors.registry import get_connectors, load_all_connectors
+from deadletters.lifecycle.policies.decisions import LetterDecision, apply_policies, decide
+from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_WAIT, OPEN
+from deadletters.lifecycle.transitions import lock_calls
+from deadletters.models import (
+    ConnectorState,
+    DeadLetter,
+    Decision,
+    Disposition,
+    GroupFingerprint,
+    ItemState,
+    Occurrence,
+    RecoveryItem,
+    RecoveryOutcome,
+    RecoveryRun,
+    RecoveryToken,
+    RunState,
+)
+from deadletters.models.letters import DeadLetterQuerySet
+from deadletters.models.recovery import DEFAULT_LIMIT, RANDOM_ORDER
+from deadletters.models.run_reasons import ItemReason, StopReason
+from deadletters.recovery import duplicates, patching, snapshot, store
+from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.recovery.queries import runs
+from deadletters.recovery.window import FAILED, ItemCounts
+from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
+from queues.db import fetch_value
+from queues.logs import get_logger
+from queues.store.controls import database_now
+from queues.workers import wakeups
+
+log = get_logger(__name__)
+
+ACTOR = Actor(name="schedule")
+MAX_CANDIDATES = 20
+"""Items that one step tries to send as its canary, if they turn out to be held or changed."""
+MAX_ADVANCED = 5_000
+"""The most letters whose backoff one success ends. Any others keep their time."""
+MAX_OTHER_OUTCOMES = 1_000
+"""How many of the latest outcomes of all runs are searched for a success in the gate's group."""
+
+_IS_AT_GATE = Q(next_recovery_at=F("due_since") + MAX_WAIT)
+_IS_PERIODIC = Q(origin__contains={"is_periodic": True})
+_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk"), sends_left__isnull=False)
+HAS_CANARY_WORK = Q(
+    Exists(_ITEMS.filter(state=ItemState.WAITING)), Q(next_canary_at=None) | Q(next_canary_at__lte=Now())
+) | Q(
+    Exists(
+        _ITEMS.filter(sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED])
+    )
+)
+"""Matches the closed gates whose next canary is due, or that may open."""
+
+
+def find_unconfirmed_sources(run: RecoveryRun) -> list[str]:
+    """Return those of a run's sources in which nothing confirms that a recovery has succeeded."""
+    confirmed = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
+    return sorted(set(run.sources or ()) - confirmed - {INBOX, BROKER, PERSPECTIVES})
+
+
+def explain_refusal(run: RecoveryRun) -> str:
+    """Return why a prepared run cannot wait for an error to clear, translated, or "" if it can."""
+    may_not_return = DeadLetter.objects.filter(
+        pk=OuterRef("dead_letter_id"),
+        source_table__in=(sources := find_unconfirmed_sources(run)),
+        warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}],
+    )
+    if sources and run.items.filter(Exists(may_not_return), state=ItemState.WAITING).exists():
+        return _("Cannot wait for the error to clear, because neither a success nor a failure would be reported.")
+    return ""
+
+
+def start(run: RecoveryRun, plan: Plan) -> None:
+    """Give a manual run a closed gate."""
+    now = database_now()
+    run.items.filter(state=ItemState.WAITING).update(sends_left=DEFAULT_LIMIT)
+    ends_at = now + timedelta(seconds=plan.wait_seconds)
+    store.update_run(run.pk, has_gate=True, has_passed_canary=True, waiting_since=now, wait_ends_at=ends_at)
+    _record(run, "run_wait")
+
+
+def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
+    """Make locked letters that are due wait in their policy's run. The scheduler next checks each when its day ends."""
+    snapshot.add_letters(run, {letter_id: row.sends_left or 0 for letter_id, row in decisions.items()})
+    now = database_now()
+    restarts_at = now if run.state == RunState.PAUSED else run.interrupted_at
+    due_since = Greatest(Coalesce("due_since", Value(now)), Value(restarts_at, DateTimeField()))
+    letters = DeadLetter.objects.filter(pk__in=decisions)
+    letters.update(due_since=due_since, next_recovery_at=due_since + MAX_WAIT)
+    if letters.filter(_IS_PERIODIC).exists():
+        duplicates.skip_older_periodic(run)
+    wake_dispatcher()
+
+
+def update_items(run: RecoveryRun) -> bool:
+    """Take back the items of a manual run that are due, or let go of those that a policy's run has skipped.
+
+    Returns False if there were none.
+    """
+    if run.is_by_policy:
+        return bool(_release_letters(run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)))
+    return bool(fetch_value("SELECT deadletters_return_items(%s)", [run.pk]))
+
+
+def let_go(run: RecoveryRun) -> int:
+    """Let go of a batch of the letters of a policy's run that is ending, and return their number."""
+    if not run.is_by_policy:
+        return 0
+    if run.stop_reason == StopReason.BY_USER:
+        return _hold_letters(run)
+    return _release_letters(run.items.filter(state=ItemState.SKIPPED))
+
+
+def _hold_letters(run: RecoveryRun) -> int:
+    """Hold a batch of the letters that a stopped run has sent, or that would start the next run of its group."""
+    scheduled = _select_group_letters(run).filter(recovery_status=OPEN, next_recovery_at__isnull=False)
+    held_ids: list[UUID] = []
+    for selection in (runs.select_recovering(run), scheduled):
+        letters = selection.filter(operator_disposition=Disposition.NONE)
+        held_ids += letters.locked().values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE - len(held_ids)]
+    hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
+    DeadLetter.objects.filter(pk__in=held_ids).update(**hold, row_version=F("row_version") + 1)
+    apply_policies(held_ids)
+    entries = [
+        {"dead_letter_id": pk, "before": {"operator_disposition": Disposition.NONE}, "after": hold} for pk in held_ids
+    ]
+    actor = Actor(name=(run.stop_params or {}).get("user", ACTOR.name))
+    record_many(entries, actor=actor, action="triage", reason="Its recovery run was stopped.")
+    return len(held_ids)
+
+
+def _release_letters(items: QuerySet[RecoveryItem]) -> int:
+    """Have the scheduler decide again about a batch of the items' letters, and return their number.
+
+    A letter that is locked waits for the next step.
+    """
+    item_ids = dict(items.filter(sends_left__isnull=False).values_list("dead_letter_id", "pk")[: store.SKIP_BATCH_SIZE])
+    if not item_ids:
+        return 0
+    at_gate = DeadLetter.objects.filter(_IS_AT_GATE, pk__in=item_ids)
+    unlocked = list(at_gate.select_for_update(skip_locked=True).values_list("pk", flat=True))
+    DeadLetter.objects.filter(pk__in=unlocked).update(next_recovery_at=F("due_since"))
+    released = item_ids.keys() - set(at_gate.values_list("pk", flat=True))
+    return RecoveryItem.objects.filter(pk__in=[item_ids[each] for each in released]).update(sends_left=None)
+
+
+def _has_scheduled_letter() -> Q:
+    """Match the items that have ended without a success, and whose letters the scheduler will add again."""
+    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), current_item_id=OuterRef("pk"))
+    scheduled = letters.filter(recovery_status=OPEN, due_since__isnull=False).exclude(next_recovery_at=None)
+    return Q(Exists(scheduled), state__in=[*FAILED, ItemState.TIMED_OUT])
+
+
+def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Return True if the stop rule applies to an open gate's latest outcomes, or if it has nothing more to send.
+
+    Earlier outcomes do not count, because the successes of a long run would hide that the error has returned.
+    """
+    if plan.stop_failures and counts.failed >= plan.stop_failures:
+        outcomes = run.items.filter(sends_left__isnull=False, sent_at__gte=run.opened_at)
+        outcomes = outcomes.exclude(state__in=[ItemState.WAITING, ItemState.SENT, ItemState.SKIPPED])
+        size = round(plan.stop_failures / plan.stop_share)
+        latest = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:size])
+        if sum(state in (*FAILED, ItemState.TIMED_OUT) for state in latest) >= plan.stop_failures:
+            return True
+    if counts.in_flight:  # A waiting item may be behind one of those.
+        return not counts.waiting and counts.failed > 0
+    return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
+
+
+def close(run: RecoveryRun, counts: ItemCounts) -> None:
+    """Close an open gate. After a failure, its first canary waits for a whole interval."""
+    now = database_now()
+    store.update_run(run.pk, waiting_since=now, next_canary_at=now + CANARY_INTERVAL if counts.failed else None)
+    if counts.failed:
+        _record(run, "run_wait_again")
+        wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
+
+
+def step(run: RecoveryRun, plan: Plan) -> bool:
+    """Take the next step of a run whose gate is closed. Return False if there is nothing to do yet."""
+    now = database_now()
+    # Read this first. A letter that gets its outcome in between then counts twice, but is never missed.
+    has_sent_items = run.items.filter(state=ItemState.SENT).exists()
+    store.withdraw_blocked_items(run.pk)
+    if (run.is_by_policy or plan.duplicates == Duplicates.NEWEST) and (closed := duplicates.close_older(run)) != 0:
+        return bool(closed)
+    if update_items(run):
+        return True
+    if _has_succeeded(run, now):
+        _open(run, now)
+        return True
+    if run.wait_ends_at and now >= run.wait_ends_at and not has_sent_items and _has_letters_to_send(run):
+        store.set_stop_reason(run.pk, StopReason.ERROR_DID_NOT_CLEAR)
+        _record(run, "run_wait_failed", canaries=run.canary_count)
+        return True
+    if not _has_letters_to_send(run):
+        return not has_sent_items and _finish(run)
+    is_time = now >= (run.next_canary_at or now) and (run.wait_ends_at is None or now < run.wait_ends_at)
+    return is_time and run.items.filter(state=ItemState.WAITING).exists() and _send_canary(run, plan, now)
+
+
+def _has_letters_to_send(run: RecoveryRun) -> bool:
+    """Return True if any of the run's letters waits, or will be due again."""
+    if run.items.filter(state=ItemState.WAITING).exists():
+        return True
+    if run.is_by_policy:
+        return run.items.filter(_has_scheduled_letter()).exists()
+    return _has_returning_items(run)
+
+
+def _has_returning_items(run: RecoveryRun) -> bool:
+    failed = run.items.filter(state__in=FAILED, sends_left__gt=0)
+    return failed.alias(returns_at=store.RETURN_TIME).filter(returns_at__isnull=False).exists()
+
+
+def _finish(run: RecoveryRun) -> bool:
+    if let_go(run):
+        return True
+    if run.is_by_policy and run.items.filter(state=ItemState.SKIPPED, sends_left__isnull=False).exists():
+        return False  # Its letter is locked.
+    if _get_unconfirmed_canaries(run).filter(~_has_returned()).exists() and not _is_overdue(run):
+        return False  # If the message comes back, this run tries it again.
+    if run.is_by_policy and _awaits_duplicates(run):
+        return False
+    store.end_run(run.pk, RunState.FINISHED)
+    log.info("recovery_run_finished", run_id=str(run.pk))
+    return True
+
+
+def _awaits_duplicates(run: RecoveryRun) -> bool:
+    """Return True if periodic calls are in their first delay, although one that was sent later has succeeded.
+
+    This run closes the identical ones when they are due. The next run would send them.
+    """
+    periodic = DeadLetter.objects.filter(_IS_PERIODIC, pk=OuterRef("dead_letter_id"))
+    sent_at = run.items.filter(Exists(periodic), state=ItemState.RECOVERED).aggregate(at=Max("sent_at"))["at"]
+    if sent_at is None:
+        return False
+    delayed = _select_group_letters(run).filter(_IS_PERIODIC, recovery_status=OPEN, due_since=None)
+    return delayed.filter(first_dead_lettered_at__lte=sent_at, next_recovery_at__lte=sent_at + MAX_WAIT).exists()
+
+
+def _is_overdue(run: RecoveryRun) -> bool:
+    return not run.get_canaries().filter(deadline_at__gt=Now()).exists()
+
+
+def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
+    """Return True if a letter that was sent since the gate closed has succeeded, as far as its source can tell."""
+    is_confirmed = Q(state=ItemState.RECOVERED) | Q(state=ItemState.REDELIVERED, reason=ItemReason.LOGGED_ERROR)
+    if run.get_canaries().filter(is_confirmed).exists() or (run.is_by_policy and _has_other_success(run)):
+        return True
+    canaries = _get_unconfirmed_canaries(run)
+    letters = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id"))
+    for source in letters.values_list("source_table", flat=True).distinct():
+        of_source = canaries.filter(dead_letter_id__in=letters.filter(source_table=source).values("pk"))
+        if source == OUTBOX or _has_stayed_away(of_source, source, now):
+            return True
+    return False
+
+
+def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
+    return run.get_canaries().filter(state=ItemState.REDELIVERED)
+
+
+def _has_stayed_away(canaries: QuerySet[RecoveryItem], source: str, now: datetime) -> bool:
+    """Return True if a redelivered canary has had time to fail again, and its connector has checked for that."""
+    connector = get_connectors().get(source)
+    checked_at: datetime | None = now
+    if connector and connector.polls:
+        checked_at = ConnectorState.objects.filter(name=source).values_list("caught_up_at", flat=True).first()
+    if checked_at is None:
+        return False
+    cutoff = checked_at - timedelta(seconds=conf().observation_seconds)
+    retries = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), due_at__gt=cutoff)
+    return canaries.filter(~Exists(retries), ~_has_returned(), ended_at__lte=cutoff).exists()
+
+
+def _has_returned() -> Exists:
+    """Match the items whose message has come back without its token. The new letter has inherited their count."""
+    copies = DeadLetter.objects.alias(
+        digest=KT("origin__digest"), imported_at=Cast(KT("origin__imported_at"), DateTimeField())
+    ).filter(
+        digest=OuterRef("digest"),
+        source_table=OuterRef("source_table"),
+        recovery_attempts__gt=0,
+        origin__isnull=False,
+        imported_at__gt=OuterRef("last_recovery_at"),
+    )
+    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")).annotate(digest=KT("origin__digest"))
+    return Exists(letters.filter(Exists(copies)))
+
+
+def _has_other_success(run: RecoveryRun) -> bool:
+    """Return True if a person or a build retry has just recovered a letter of the run's group and source."""
+    latest = Occurrence.objects.filter(recovery_ended_at__gte=run.waiting_since).order_by("-recovery_ended_at")
+    recovered = Occurrence.objects.filter(
+        pk__in=latest.values("pk")[:MAX_OTHER_OUTCOMES],
+        outcome=RecoveryOutcome.RECOVERED,
+        recovery_sent_at__gte=run.waiting_since,
+    )
+    return _select_group_letters(run).filter(pk__in=list(recovered.values_list("dead_letter_id", flat=True))).exists()
+
+
+def _select_group_letters(run: RecoveryRun) -> DeadLetterQuerySet:
+    fingerprints = GroupFingerprint.objects.filter(group=run.group_id)
+    return DeadLetter.objects.filter(
+        Exists(
+            fingerprints.filter(
+                fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
+            )
+        ),
+        source_table=run.only_source,
+    )
+
+
+def _open(run: RecoveryRun, now: datetime) -> None:
+    """Open a gate, and end the backoff of its letters."""
+    store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
+    if run.is_by_policy:
+        delayed = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
+        delayed = delayed.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
+        letter_ids = list(delayed.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_ADVANCED])
+        apply_policies(letter_ids)
+        decisions = decide(letter_ids, now=now)
+        run.refresh_from_db()
+        add_letters(run, {pk: row for pk, row in decisions.items() if row.run_id == run.pk and row.is_due(now)})
+        duplicates.skip_older_periodic(run)  # Some may have joined while the canary was running.
+    else:
+        update_items(run)
+    if _has_letters_to_send(run):
+        _record(run, "run_continue", canaries=run.canary_count)
+
+
+def get_next_canary_time(run: RecoveryRun, plan: Plan, now: datetime) -> datetime | None:
+    """Return when a closed gate sends its next canary, or None if no letter could be sent then. Needs no lock."""
+    next_at = run.next_canary_at or run.waiting_since or now
+    if run.wait_ends_at and max(next_at, now) >= run.wait_ends_at:
+        return None
+    return next_at if _select_candidates(run, plan, max(next_at, now)).exists() else None
+
+
+def _select_candidates(run: RecoveryRun, plan: Plan, now: datetime) -> QuerySet[RecoveryItem]:
+    items = store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM, sends_left__isnull=False)
+    # A task that waits for its ETA would not show whether the error has cleared.
+    return items if plan.ignore_eta else items.exclude(delayed_until__gt=now)
+
+
+def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
+    if not lock_calls():
+        wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
+        return False
+    if not run.is_by_policy and plan.duplicates != Duplicates.CONCURRENT and store.skip_unconfirmed_calls(run):
+        return True
+    items = _select_candidates(run, plan, now)
+    candidates = list(items.order_by("-sends_left", RANDOM_ORDER).values_list("pk", flat=True)[:MAX_CANDIDATES])
+    if not candidates:
+        return _handle_no_canary(run, plan, now)
+
+    send_batch = patching.send_batch if run.patch else store.send_batch
+    for item_id in candidates:
+        sent_by_source, skipped = send_batch(run, plan, [item_id])
+        if sent_by_source:
+            store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL, canary_count=F("canary_count") + 1)
+            wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
+            for source in sent_by_source:
+                wakeups.wake(source)
+            return True
+        if not skipped:
+            return False
+    store.skip_rejected_items(run.pk, plan)  # Probably the whole group has been held or muted.
+    return True
+
+
+def _handle_no_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
+    """Skip the items that can never be a canary. Return False if there are none."""
+    if not run.is_by_policy and _skip_blocked_items(run):
+        return True
+    store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)  # The search may have read every item.
+    return bool(store.skip_rejected_items(run.pk, plan))
+
+
+def _skip_blocked_items(run: RecoveryRun) -> int:
+    """Skip a batch of a manual run's items if all are behind letters that it will not send. Return their number."""
+    waiting = run.items.filter(state=ItemState.WAITING)
+    has_sent_items = run.items.filter(state=ItemState.SENT).exists()
+    if has_sent_items or _has_returning_items(run) or waiting.filter(store.IS_FIRST_IN_STREAM).exists():
+        return 0
+    batch = RecoveryItem.objects.filter(pk__in=list(waiting.values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE]))
+    return batch.update(state=ItemState.SKIPPED, reason=Decision.STREAM_BLOCKED.value, ended_at=Now(), sends_left=None)
+
+
+def _record(run: RecoveryRun, action: str, **values: object) -> None:
+    record(actor=ACTOR, action=action, run_id=run.pk, group_id=run.group_id, after=values or None)
+    log.info(action, run_id=str(run.pk), **values)

@@ -1,0 +1,235 @@
+"""The form for a policy, on the Policies page and in the admin."""
+
+import re
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.forms.models import model_to_dict
+from django.utils.functional import cached_property
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.digests import get_digest
+from deadletters.base.display.sections import load_section
+from deadletters.base.labels import display_name, get_label, get_title, source_label
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.models import DeadLetter, PolicyMode, RecoveryPolicy
+from deadletters.recovery.policies import known, order, services
+from deadletters.recovery.policies.preview import Preview
+from deadletters.triage.letters.queries.sources import get_source_choices
+from queues.core.outcomes import Cause, FailureReason
+from queues.core.sources import BROKER, SOURCES
+
+if TYPE_CHECKING:
+    _ModelForm = forms.ModelForm[RecoveryPolicy]
+else:
+    _ModelForm = forms.ModelForm  # Not subscriptable at runtime.
+
+FIELDS = ("name", *RecoveryPolicy.SELECTORS, "mode", "max_recoveries", "first_delay_seconds")
+PREVIEW = "_preview"
+"""The name of the button that shows the preview without saving."""
+PREVIEWED = "_previewed"
+"""The name of the input that holds the version of the values that the preview has described."""
+STALE_MESSAGE = _("Someone else has changed the policies since you opened this form. Nothing was saved. Reload it.")
+
+_CLASS_NAME = re.compile(r"[\w$+`<>]+(?:(?:\.|::)[\w$+`<>]+)*")
+_WHIZBANG_REASONS = (FailureReason.NONE, *range(10, 17))
+_MODES = [
+    *PolicyMode.choices[:2],
+    (PolicyMode.REPEAT.value, _("Also recover tasks that may have done their work: a duplicate is better than a loss")),
+]
+
+
+def get_reason_labels(source: str) -> Mapping[int, str]:
+    """Return the failure reasons that the letters of a source can have, in the terms of that source."""
+    labels = {int(reason): get_label(reason.name.lower()) for reason in FailureReason}
+    if source in SOURCES:
+        return {reason: label for reason, label in labels.items() if reason not in _WHIZBANG_REASONS}
+    connector = load_all_connectors().get(source) if source else None
+    return (connector and connector.reason_labels) or labels
+
+
+def describe_reason(source: str, reason: int) -> str:
+    return get_reason_labels(source).get(reason) or get_reason_labels("").get(reason, str(reason))
+
+
+class PolicyForm(_ModelForm):
+    """Validates a policy. Pass its instance to `services.save_policy`.
+
+    Until the user has seen the `preview` of a change that needs one, the form is invalid without having errors.
+    """
+
+    name = forms.CharField(label=_("Name (optional)"), max_length=100, required=False)
+    source = forms.ChoiceField(
+        label=_("Source"),
+        required=False,
+        error_messages={"invalid_choice": _("There is no such source. Add the source before its policy.")},
+    )
+    mode = forms.ChoiceField(
+        label=_("Mode"),
+        choices=_MODES,
+        initial=PolicyMode.RECOVER,
+        widget=forms.RadioSelect,
+        help_text=_(
+            "To be recovered automatically, a task must be idempotent: a connection can fail after the bank has"
+            " accepted a payment. The last mode needs one source and one exact task. It also sends that task after a"
+            " killed worker, a time limit or a logged error, so two copies may run at once."
+        ),
+    )
+    version = forms.CharField(required=False, widget=forms.HiddenInput)
+
+    class Meta:
+        model = RecoveryPolicy
+        fields = FIELDS
+        labels = {
+            "message_type": _("Task or message type"),
+            "error_class": _("Error class"),
+            "error_code": _("Error code"),
+            "cause": _("Cause"),
+            "failure_reason": _("Reason"),
+            "max_recoveries": _("Limit"),
+            "first_delay_seconds": _("First delay (seconds)"),
+        }
+        help_texts = {
+            "message_type": _("A name, or a pattern such as “mail.*”. Empty for all."),
+            "error_class": _("With its module; no subclasses. Empty for all."),
+            "error_code": _("Such as “HTTP 503”. Empty for all."),
+            "cause": _("Without one, an automatic policy covers only ordinary failures, and no terminal ones."),
+            "max_recoveries": _("The most times that a letter is sent."),
+            "first_delay_seconds": _("Later delays double, up to two hours."),
+        }
+        widgets = {
+            name: forms.TextInput({"list": f"known-{name}", "autocomplete": "off", "autocapitalize": "off"})
+            for name in ("message_type", "error_class", "error_code")
+        }
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.initial["version"] = services.get_version(self.instance) if self.instance.pk else ""
+        self.source_name = ""
+        field = self.fields.get("source")
+        if isinstance(field, forms.ChoiceField) and "cause" in self.fields:  # A read-only admin page lacks fields.
+            # The inbox's policies cover the messages that were rejected on receipt.
+            choices = [choice for choice in get_source_choices(self.instance.source) if choice[0] != BROKER]
+            field.choices = [(name, source_label(name) if name else label) for name, label in choices]
+            self.source_name = self["source"].value() if field.valid_value(self["source"].value()) else ""
+            self._limit_choices()
+
+    def _limit_choices(self) -> None:
+        """Offer only the causes and reasons that the source's letters can have, and the values that the form has."""
+        cause, reason = self["cause"], self["failure_reason"]
+        causes = [each for each in Cause if each in (*order.list_causes(self.source_name), cause.value())]
+        cause.field.widget.choices = [("", _("Not set")), *((each.value, get_title(each)) for each in causes)]
+        reasons = {
+            *get_reason_labels(self.source_name),
+            *(each for each in FailureReason if f"{each:d}" == str(reason.value())),
+        }
+        labels = [(int(each), describe_reason(self.source_name, each)) for each in sorted(reasons)]
+        reason.field.widget.choices = [("", _("Any reason")), *labels]
+
+    @cached_property
+    def suggestions(self) -> Mapping[str, list[str]]:
+        """The values that the source has reported, by field name."""
+        tasks = load_section("known tasks", lambda: known.list_tasks(self.source_name)).value or []
+        errors = (
+            load_section("known errors", lambda: known.list_errors(known.select_letters(self.source_name))).value or []
+        )
+        return {
+            "message_type": sorted({name for name, _source in tasks}),
+            "error_class": sorted({name for name, _code in errors if name}),
+            "error_code": sorted({code for _name, code in errors if code}),
+        }
+
+    @cached_property
+    def preview(self) -> Preview | None:
+        """The effect of the form's values, or None if they have errors or the form is blank."""
+        if self.errors or not (self.is_bound or self.instance.pk or self.instance.message_type):
+            return None
+        return Preview(self.instance)
+
+    @property
+    def previewed_version(self) -> str:
+        return get_digest(model_to_dict(self.instance, exclude=["name", "position"]))
+
+    @property
+    def awaits_review(self) -> bool:
+        """True if the user has tried to save, and must read the preview first."""
+        return self.is_bound and not self.errors and PREVIEW not in self.data
+
+    def is_valid(self) -> bool:
+        if not super().is_valid() or PREVIEW in self.data:
+            return False
+        return self.data.get(PREVIEWED) == self.previewed_version or not self._needs_review()
+
+    def _needs_review(self) -> bool:
+        """Return False for a change that can only stop automation, and that is sure to match letters."""
+        changed = set(self.changed_data) - {"name", "version"}
+        if self.instance.pk:
+            return bool(changed if self.instance.is_automatic else changed.intersection(RecoveryPolicy.SELECTORS))
+        return self.instance.is_automatic or bool(self.preview and self.preview.doubt)
+
+    def clean_message_type(self) -> str:
+        """Store equivalent patterns in one form, so that duplicates are found."""
+        pattern = re.sub(r"\*+", "*", self.cleaned_data["message_type"])
+        return "" if pattern == "*" else pattern
+
+    def clean_error_class(self) -> str:
+        name: str = self.cleaned_data["error_class"].removeprefix("builtins.")
+        if name and not _CLASS_NAME.fullmatch(name):
+            message = _("No letter would match. Enter one class, without a pattern, a code or a message.")
+            raise ValidationError(message, code="no_match")
+        return name
+
+    def clean(self) -> None:
+        if self.cleaned_data.get("version") not in (None, "", self.initial["version"]):
+            self.add_error(None, ValidationError(STALE_MESSAGE, code="stale"))
+        if self.errors:
+            self.cleaned_data.pop("mode", None)  # Django would check its constraint against incomplete values.
+            self.cleaned_data["name"] = self.cleaned_data.get("name") or "-"
+            return
+        policy = RecoveryPolicy(pk=self.instance.pk, **{name: self.cleaned_data[name] for name in FIELDS})
+        if not policy.name or (self.instance.pk and policy.name == _get_default_name(self.instance)):
+            self.cleaned_data["name"] = _get_default_name(policy)  # The old one may name another mode or task.
+        if policy.mode == PolicyMode.REPEAT and (refusal := self._refuse_third_mode(policy)):
+            self.add_error("mode", refusal)
+        if policy.is_automatic and policy.error_class.endswith("ExceptionGroup"):
+            message = _("An exception group can contain any error. To recover every error, leave this field empty.")
+            self.add_error("error_class", ValidationError(message, code="exception_group"))
+        self._check_selectors(policy)
+
+    def _refuse_third_mode(self, policy: RecoveryPolicy) -> ValidationError | None:
+        if policy.source in SOURCES:
+            return ValidationError(_("This mode is only for connectors and remote sources."), code="built_in_queue")
+        if not policy.names_one_task:
+            message = _("This mode needs one source, and the exact name of one task, without “*”.")
+            return ValidationError(message, code="not_one_task")
+        if not policy.max_recoveries:
+            return ValidationError(_("This mode needs a limit of at least 1."), code="no_sends")
+        is_moved = self.instance.mode == PolicyMode.REPEAT and {"source", "message_type"} & set(self.changed_data)
+        if is_moved or "_saveasnew" in self.data:
+            message = _("This mode does not pass to another task. Add a policy for that task.")
+            return ValidationError(message, code="carried_over")
+        return None
+
+    def _check_selectors(self, policy: RecoveryPolicy) -> None:
+        if policy.cause and policy.cause not in order.list_causes(policy.source):
+            message = _("No letter would match, because this source's letters never have this cause.")
+            self.add_error("cause", ValidationError(message, code="no_match"))
+        reason = policy.failure_reason
+        is_unknown = reason is not None and reason not in get_reason_labels(policy.source)
+        # A worker that is not Celery's can report any reason.
+        letters = DeadLetter.objects.filter(source_table=policy.source, failure_reason=reason or 0)
+        if is_unknown and {"source", "failure_reason"} & set(self.changed_data) and not letters.exists():
+            message = _("No letter would match, because this source's letters never have this reason.")
+            self.add_error("failure_reason", ValidationError(message, code="no_match"))
+        if duplicate := services.find_duplicate(policy):
+            message = _("The policy “%(name)s” already selects exactly these letters. Edit that one.")
+            error = ValidationError(message, code="duplicate", params={"name": display_name(duplicate.name)})
+            self.add_error("message_type", error)
+
+
+def _get_default_name(policy: RecoveryPolicy) -> str:
+    """Return a name for a policy that has none. Stored text is not translated."""
+    letters = policy.message_type or policy.error_class or policy.source or "all letters"
+    return (f"Recover {letters}" if policy.is_automatic else f"Leave {letters} to a person")[:100]

@@ -1,0 +1,112 @@
+"""The tasks and errors that sources have reported.
+
+Masked names are left out throughout, because even a match would confirm a guess at them.
+"""
+
+from typing import Any
+from uuid import UUID
+
+from django.db.models import BooleanField, F, Func, Max, Q, QuerySet, Value
+from django.db.models.functions import Left
+
+from deadletters.contents.payloads.page_errors import hide_in_letter_error
+from deadletters.lifecycle.policies.decisions import FailureKind
+from deadletters.lifecycle.rules import ORDINARY_CAUSES
+from deadletters.models import DeadLetter, Generation, SourceWorker, TaskCount
+from deadletters.models.letters import TYPE_PREFIX
+from deadletters.triage.groups.refingerprint import parse_errors
+from queues.core.outcomes import FailureReason
+from queues.core.sources import BROKER, INBOX
+from queues.db import fetch_all
+from queues.masking.text import mask_text
+
+SAMPLE_SIZE = 500
+MAX_BUILDS = 20
+MAX_TASKS = 1_000
+MAX_ERRORS = 30
+"""Each error is compared with the secrets in its letter's payload."""
+
+
+def select_letters(source: str, pattern: str = "") -> QuerySet[DeadLetter]:
+    """Return the letters that match a policy's source and type, newest first."""
+    letters = DeadLetter.objects.newest_first().filter(_matches_type("message_type", pattern))
+    if source:
+        letters = letters.filter(source_table__in=[INBOX, BROKER] if source == INBOX else [source])
+    if pattern and "*" not in pattern:  # For the index.
+        return letters.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(prefix=pattern[:TYPE_PREFIX])
+    return letters
+
+
+def _matches_type(column: str, pattern: str) -> Func:
+    return Func(F(column), Value(pattern), function="deadletters_matches_type", output_field=BooleanField())
+
+
+def list_failures(letters: QuerySet[DeadLetter]) -> dict[FailureKind, int]:
+    """Return the kinds of failure among the first letters, each with the most attempts that a letter has had."""
+    attempts: dict[FailureKind, int] = {}
+    for *values, count in letters.values_list(*FailureKind._fields, "attempts_when_dlq")[:SAMPLE_SIZE]:
+        kind = FailureKind(*values)
+        attempts[kind] = max(count, attempts.get(kind, 0))
+    return {
+        kind: count
+        for kind, count in attempts.items()
+        if all(map(_is_unmasked, (kind.message_type, kind.error_class, kind.error_code)))
+    }
+
+
+def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
+    """Return the name and source of the matching tasks that have failed lately, or have run or been registered."""
+    in_source = Q(source=source) if source else Q()
+    tasks = set(select_letters(source, pattern).values_list("message_type", "source_table")[:SAMPLE_SIZE])
+    counts = TaskCount.objects.filter(in_source, _matches_type("task", pattern)).order_by("-pk")
+    tasks.update(counts.values_list("task", "source")[: 10 * SAMPLE_SIZE])
+    variants = SourceWorker.objects.filter(in_source).values("source", "routes_hash").annotate(newest=Max("pk"))
+    workers = SourceWorker.objects.filter(pk__in=variants.order_by("-newest").values("newest")[:MAX_BUILDS])
+    tasks.update((name, each) for routes, each in workers.values_list("routes", "source") for name in routes)
+    if source in ("", INBOX):
+        builds = Generation.objects.filter(source="").order_by("-last_seen_at")
+        tasks.update((name, INBOX) for names in builds.values_list("types", flat=True)[:MAX_BUILDS] for name in names)
+    sql = "SELECT name FROM unnest(%s::text[]) AS name WHERE deadletters_matches_type(name, %s)"
+    names = {row.name for row in fetch_all(sql, [list({name for name, _ in tasks}), pattern])}
+    matches = sorted({(name, INBOX if each == BROKER else each) for name, each in tasks if name and name in names})
+    return [(name, each) for name, each in matches[:MAX_TASKS] if _is_unmasked(name)]
+
+
+def list_errors(letters: QuerySet[DeadLetter]) -> list[tuple[str, str]]:
+    """Return the classes and codes of the first letters' errors."""
+    samples: dict[tuple[str, str], UUID] = {}
+    rows = letters.values_list("pk", "message_type", "error_class", "error_code")[:SAMPLE_SIZE]
+    for letter_id, message_type, name, code in rows:
+        error = (name or "", code or "")
+        if any(error) and error not in samples and len(samples) < MAX_ERRORS and _is_unmasked(message_type):
+            samples[error] = letter_id
+    return sorted(error for error, letter_id in samples.items() if _is_visible(letter_id, *error))
+
+
+def get_selectors(letter: DeadLetter) -> dict[str, Any] | None:
+    """Return the selectors of an automatic policy for failures like a letter's, or None if its error is masked."""
+    parse_errors([letter.pk])
+    letter.refresh_from_db(fields=["error_class", "error_code", "cause", "source_reason"])
+    name, code = letter.error_class, letter.error_code
+    if name is None or code is None or not _is_visible(letter.pk, name, code):
+        return None
+    sql = "SELECT deadletters_get_cause(%s, %s::integer, %s) AS cause"
+    cause = fetch_all(sql, [letter.cause, letter.failure_reason, letter.source_reason])[0].cause
+    # The same error has another reason when a recovery logs it, so the reason only stands in for a missing class.
+    needs_reason = not name and letter.failure_reason in set(FailureReason)
+    return {
+        "source": INBOX if letter.source_table == BROKER else letter.source_table,
+        "message_type": letter.message_type,
+        "error_class": name,
+        "error_code": code,
+        "cause": "" if cause in ORDINARY_CAUSES else cause,
+        "failure_reason": letter.failure_reason if needs_reason else None,
+    }
+
+
+def _is_unmasked(name: str | None) -> bool:
+    return not name or mask_text(name) == name
+
+
+def _is_visible(letter_id: UUID, *names: str) -> bool:
+    return all(mask_text(hide_in_letter_error(letter_id, name)) == name for name in names if name)

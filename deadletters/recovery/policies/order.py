@@ -1,0 +1,98 @@
+"""The order of the policies: which are hidden by earlier ones, and where a new or moved one goes."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from copy import copy
+
+from deadletters.common.failures.reasons import SourceReason
+from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies
+from deadletters.lifecycle.rules import ORDINARY_CAUSES
+from deadletters.models import PolicyMode, RecoveryPolicy
+from queues.core.outcomes import Cause
+from queues.core.sources import SOURCES
+
+UNSAVED_ID = 2**63 - 1
+"""Identifies a new policy in decisions."""
+
+
+def list_causes(source: str) -> list[Cause]:
+    """Return the causes that the letters of a source can have. "" stands for every source."""
+    if source in SOURCES:
+        return [cause for cause in Cause if cause != Cause.IMPORTED]
+    return [Cause.IMPORTED, Cause.TERMINAL] if source else list(Cause)
+
+
+def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[FailureKind]:
+    """Return failures that have only the policy's values. Whatever matches them matches all that the policy does."""
+    causes = [cause for cause in list_causes(source) if policy.cause in ("", cause)]
+    if policy.is_automatic and not policy.cause:
+        causes = [cause for cause in causes if cause in ORDINARY_CAUSES]
+    error = {"error_class": policy.error_class, "error_code": policy.error_code}
+    kinds = [FailureKind(source, message_type, cause, policy.failure_reason, **error) for cause in causes]
+    if policy.mode == PolicyMode.REPEAT and Cause.IMPORTED in causes:
+        death = SourceReason.WORKER_DIED
+        kinds.append(FailureKind(source, message_type, Cause.IMPORTED, death.failure_reason, death))
+    return kinds
+
+
+def find_hidden(policies: Sequence[RecoveryPolicy]) -> dict[int, list[RecoveryPolicy]]:
+    """Return the IDs of the policies that can never decide, each with the earlier policies that do so instead."""
+    # A pattern stands for its types: only another pattern's `*` matches its `*`.
+    cases = [(each.pk, kind) for each in policies for kind in imagine_failures(each, each.source, each.message_type)]
+    winners: dict[int, set[int | None]] = defaultdict(set)
+    for (policy_id, _kind), winner_id in zip(
+        cases, choose_policies([kind for _, kind in cases], policies), strict=True
+    ):
+        winners[policy_id].add(winner_id)
+    return {
+        policy_id: [policy for policy in policies if policy.pk in winner_ids]
+        for policy_id, winner_ids in winners.items()
+        if policy_id not in winner_ids
+    }
+
+
+def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[RecoveryPolicy]:
+    """Return the list as it would be with a changed or new policy, which needs an ID. Positions are set, not saved.
+
+    A policy that is added as manual, or becomes manual, goes to the top. An automatic one goes last or, if it is new,
+    directly above an automatic one that would hide it. Any other change keeps a policy's place.
+    """
+    if before := next((each for each in policies if each.pk == policy.pk), None):
+        policy.position = _get_position_after_change(before, policy, policies)
+        changed = [policy if each is before else each for each in policies]
+        return sorted(changed, key=lambda each: (each.is_default, each.position, each.pk))
+    index = 0
+    if policy.is_automatic:
+        index = sum(not each.is_default for each in policies)
+        ordinary = copy(policy)
+        ordinary.mode = PolicyMode.RECOVER  # It is hidden even if lost workers would still reach it.
+        hiders = find_hidden(number([*policies[:index], ordinary])).get(policy.pk, [])
+        index = min((policies.index(each) for each in hiders if each.is_automatic), default=index)
+    return number([*policies[:index], policy, *policies[index:]])
+
+
+def _get_position_after_change(
+    before: RecoveryPolicy, after: RecoveryPolicy, policies: Sequence[RecoveryPolicy]
+) -> int:
+    if before.is_default or before.is_automatic == after.is_automatic:
+        return before.position
+    positions = [each.position for each in policies]
+    return max(positions) + 1 if after.is_automatic else min(positions) - 1
+
+
+def number(policies: list[RecoveryPolicy]) -> list[RecoveryPolicy]:
+    """Set the positions of the policies to their order in the list."""
+    for position, policy in enumerate(policies):
+        policy.position = position
+    return policies
+
+
+def swap(section: Sequence[RecoveryPolicy], seen_ids: Sequence[int]) -> list[RecoveryPolicy]:
+    """Swap the first and the last of some adjacent policies, which were neighbours in the list that the user saw.
+
+    Someone else has since moved any others between them. Each stays on its new side of the policy that it has passed.
+    """
+    upper, *between, lower = section
+    moved_down = seen_ids[: seen_ids.index(upper.pk)]
+    above = [policy for policy in between if policy.pk not in moved_down]
+    return [*above, lower, upper, *(policy for policy in between if policy.pk in moved_down)]

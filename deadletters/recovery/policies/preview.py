@@ -1,0 +1,247 @@
+"""Say what a policy will do before it is saved, and why it may match nothing."""
+
+from collections.abc import Iterator, Sequence
+from copy import copy
+from difflib import get_close_matches
+from typing import NamedTuple
+from uuid import UUID
+
+from django.db.models import Func, TextField
+from django.utils.functional import cached_property
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from deadletters.base.display.sections import load_section
+from deadletters.base.labels import display_name
+from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies
+from deadletters.lifecycle.policies.simulate import SENDING, Effect, PolicyChange, Simulation, simulate
+from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT
+from deadletters.lifecycle.schedule import is_recovery_enabled
+from deadletters.models import Decision, PolicyMode, RecoveryPolicy
+from deadletters.recovery.policies import known, order
+from deadletters.recovery.progress import format_duration
+from queues.core.outcomes import Cause
+from queues.core.sources import SOURCES
+
+MAX_LISTED_TASKS = 12
+_CAUSE = Func("cause", "failure_reason", "source_reason", function="deadletters_get_cause", output_field=TextField())
+
+
+class Sends(NamedTuple):
+    """How often a letter that keeps failing is sent, and the seconds from its failure to the last send."""
+
+    times: int
+    seconds: float
+
+
+def count_sends(policy: RecoveryPolicy, jitter: float) -> Sends:
+    """Follow `deadletters_get_due_at` until the limit or the end of the letter's day.
+
+    `jitter` is from 0.5 to 1. With 0, no delay doubles, as when other letters of the group keep succeeding.
+    """
+    first, times, elapsed = policy.first_delay_seconds, 1, 0.0
+    while times < policy.max_recoveries:
+        doubled = min(first * 2 ** min(times, 60), MAX_DELAY.total_seconds())
+        delay = max(first, doubled * jitter, CANARY_INTERVAL.total_seconds())
+        if elapsed + delay >= MAX_WAIT.total_seconds():
+            break
+        times, elapsed = times + 1, elapsed + delay
+    return Sends(times, first + elapsed)
+
+
+class Preview:
+    """The effect of a valid policy, which need not be saved. Each part is computed when it is first read."""
+
+    def __init__(self, policy: RecoveryPolicy) -> None:
+        stored = list(RecoveryPolicy.objects.all())
+        self.policy = copy(policy)
+        self.policy.pk = policy.pk or order.UNSAVED_ID
+        self.policies = order.place(self.policy, stored)
+        self.before = next((each for each in stored if each.pk == policy.pk), None)
+
+    @cached_property
+    def simulation(self) -> Simulation:
+        change = PolicyChange(before=self.before, after=self.policy)
+        # An unchanged policy is shown as if it were new.
+        return simulate(change if change.get_scopes() else PolicyChange(before=None, after=self.policy), self.policies)
+
+    @cached_property
+    def doubt(self) -> str:
+        """Why the policy may match no letter, or ""."""
+        doubt = load_section("policy check", self._find_doubt).value
+        return _("The search for a matching letter did not finish. Check the spelling.") if doubt is None else doubt
+
+    @cached_property
+    def tasks(self) -> list[str] | None:
+        """The known tasks for which the policy decides, or None if the search did not finish."""
+        return load_section("policy tasks", self._list_tasks).value
+
+    @property
+    def listed_tasks(self) -> list[str]:
+        return (self.tasks or [])[:MAX_LISTED_TASKS]
+
+    @property
+    def unlisted_count(self) -> int:
+        return len(self.tasks or []) - len(self.listed_tasks)
+
+    @property
+    def samples(self) -> Sequence[UUID]:
+        return self.simulation.samples if self.policy.is_automatic else []
+
+    def describe_place(self) -> str:
+        if (position := self.policies.index(self.policy)) == 0:
+            return _("It is first in the list.")
+        name = display_name(self.policies[position - 1].name)
+        return _("It comes after “%(name)s” in the list.") % {"name": name}
+
+    def describe_letters(self) -> Iterator[str]:
+        """Yield what happens to the open letters."""
+        decisions, count = self.simulation.decisions, self._count
+        if self.policy.is_automatic:
+            yield _("It sends %(letters)s.") % count(sum(decisions[each] for each in SENDING))
+        else:
+            yield _("It leaves %(letters)s to a person.") % count(decisions.total())
+        if decisions[Decision.EXHAUSTED]:
+            yield _("It holds %(letters)s with no sends or time left.") % count(decisions[Decision.EXHAUSTED])
+        for decision, letters in decisions.items():
+            if self.policy.is_automatic and decision not in (*SENDING, Decision.EXHAUSTED):
+                yield f"{_('For now, it skips %(letters)s:') % count(letters)} {decision.reason}"
+            elif decision is Decision.AWAITS_HANDLER:
+                yield _("A handler that appears still recovers %(letters)s.") % count(letters)
+        if unparsed := self.simulation.counts.get(Effect.UNPARSED):
+            yield _("It may also apply to %(letters)s whose error no worker has parsed yet.") % count(unparsed)
+        if others := self.simulation.automated_by_others:
+            yield _("It lets other policies send %(letters)s.") % count(others)
+        if more := self._count_lost():
+            yield _("“%(mode)s” would also send %(letters)s.") % {"mode": PolicyMode.REPEAT.label, **count(more)}
+
+    def describe_sends(self) -> Iterator[str]:
+        """Yield how often, and for how long, an automatic policy sends a letter."""
+        policy = self.policy
+        if not policy.max_recoveries:
+            yield _("With a limit of 0, it holds each letter at once.")
+            return
+        slow, fast = count_sends(policy, 1), count_sends(policy, 0.5)
+        durations = [format_duration(seconds) for seconds in sorted([fast.seconds, slow.seconds])]
+        yield ngettext(
+            "A letter that keeps failing is sent %(times)s time, %(duration)s after its failure, and is then held.",
+            "A letter that keeps failing is sent %(times)s times over %(duration)s, and is then held.",
+            fast.times,
+        ) % {"times": _format_range(f"{slow.times:,}", f"{fast.times:,}"), "duration": _format_range(*durations)}
+        if slow.times < policy.max_recoveries:
+            yield _("It may not reach the limit, because a letter is held a day after it first fell due.")
+        yield _("In a group that keeps failing, letters take turns, one each minute, so each may get fewer sends.")
+        yield self._describe_retries(count_sends(policy, 0).times)
+        if policy.source in ("", *SOURCES):
+            yield _("In the built-in queues, each new build adds one send.")
+        if policy.cause == Cause.TERMINAL:
+            yield _("These tasks raised Terminal, to say that another attempt cannot succeed. It sends them anyway.")
+        if policy.error_class or policy.error_code:
+            yield _("A letter that fails with another error leaves this policy.")
+        if not is_recovery_enabled():
+            yield _("Nothing is sent at the moment, because the recovery schedule is disabled.")
+
+    def _describe_retries(self, sends: int) -> str:
+        failures = load_section("policy attempts", self._list_matches).value or {}
+        attempts = max(failures.values(), default=0)
+        if not attempts:
+            return _("Each send gets the task's own retries.")
+        return _(
+            "Each send gets the task's own retries. Attempts seen so far: up to %(attempts)s."
+            " That makes up to %(sends)s × %(attempts)s = %(runs)s more runs."
+        ) % {"attempts": f"{attempts:,}", "sends": f"{sends:,}", "runs": f"{sends * attempts:,}"}
+
+    def _count(self, count: int) -> dict[str, str]:
+        return {"letters": format_open_letters(count, self.simulation)}
+
+    def _count_lost(self) -> int:
+        """Count the open letters that only the third mode would send."""
+        policy = self.policy
+        if policy.mode != PolicyMode.RECOVER or not policy.names_one_task or policy.source in SOURCES:
+            return 0
+        widened = copy(policy)
+        widened.mode = PolicyMode.REPEAT
+        return simulate(PolicyChange(before=policy, after=widened), self.policies).automated
+
+    def _list_tasks(self) -> list[str]:
+        tasks = known.list_tasks(self.policy.source, self.policy.message_type)
+        kinds = [kind for name, source in tasks for kind in order.imagine_failures(self.policy, source, name)]
+        return sorted({kind.message_type for kind in self._select(kinds, self.policies)})
+
+    def _select(self, kinds: Sequence[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[FailureKind]:
+        """Return the failures for which this policy is the first match."""
+        return [kind for kind, pk in zip(kinds, choose_policies(kinds, policies), strict=True) if pk == self.policy.pk]
+
+    def _list_matches(self) -> dict[FailureKind, int]:
+        """Return the failures that have been seen and that the policy would match if it were first."""
+        policy = self.policy
+        values = {"error_class": policy.error_class, "error_code": policy.error_code, "known_cause": policy.cause}
+        letters = known.select_letters(policy.source, policy.message_type).alias(known_cause=_CAUSE)
+        letters = letters.filter(**{name: value for name, value in values.items() if value})
+        if policy.failure_reason is not None:
+            letters = letters.filter(failure_reason=policy.failure_reason)
+        failures = known.list_failures(letters)
+        return {kind: failures[kind] for kind in self._select(list(failures), [policy])}
+
+    def _find_doubt(self) -> str:
+        policy = self.policy
+        if hiders := order.find_hidden(self.policies).get(policy.pk):
+            return _("It is hidden by an earlier policy: %(names)s.") % {"names": _quote(hiders)}
+        if policy.message_type and not known.list_tasks(policy.source, policy.message_type):
+            return _("No source that it selects has reported “%(name)s”.") % {"name": display_name(policy.message_type)}
+
+        letters = known.select_letters(policy.source, policy.message_type)
+        error = {name: value for name in ("error_class", "error_code") if (value := getattr(policy, name))}
+        if error and not known.list_errors(letters.filter(**error)):
+            return _describe_unseen_error(policy, known.list_errors(letters))
+        matches = list(self._list_matches())
+        if not matches and (error or policy.cause or policy.failure_reason is not None):
+            return _("No letter has had this cause and reason together with the other values.")
+        winner_ids = choose_policies(matches, self.policies)
+        winners = [each for each in self.policies if each.pk in winner_ids]
+        if winners and policy not in winners:
+            return _("Every matching failure so far goes to an earlier policy: %(names)s.") % {"names": _quote(winners)}
+        return ""
+
+
+def describe_deletion(policy: RecoveryPolicy) -> list[str]:
+    """Return what happens to the open letters if a policy is deleted."""
+    simulation = simulate(PolicyChange(before=policy, after=None))
+    counts = {
+        _("Other policies will send %(letters)s that nothing sends now."): simulation.automated,
+        _("Automatic recovery ends for %(letters)s."): sum(
+            simulation.counts.get(effect, 0) for effect in (Effect.MANUAL, Effect.HELD)
+        ),
+    }
+    sentences = [text % {"letters": format_open_letters(count, simulation)} for text, count in counts.items()]
+    return [_("The next policy that matches a letter then decides. That may be a default which sends it."), *sentences]
+
+
+def format_open_letters(count: int, simulation: Simulation) -> str:
+    if simulation.is_complete:
+        text = ngettext("%(count)s open letter", "%(count)s open letters", count)
+    else:
+        text = ngettext("at least %(count)s open letter", "at least %(count)s open letters", count)
+    return text % {"count": f"{count:,}"}
+
+
+def format_error(name: str, code: str) -> str:
+    """Return "class [code]", without the parts that are empty."""
+    return f"{name} [{code}]".lstrip() if code else name
+
+
+def _describe_unseen_error(policy: RecoveryPolicy, seen: Sequence[tuple[str, str]]) -> str:
+    error = format_error(policy.error_class, policy.error_code)
+    text = _("No such letter has the error %(error)s. A class needs its module, and matches no subclass.")
+    sentences = [text % {"error": display_name(error)}]
+    if closest := get_close_matches(error, [format_error(*each) for each in seen], cutoff=0):
+        sentences.append(_("Recent letters have %(errors)s.") % {"errors": "; ".join(closest)})
+    return " ".join(sentences)
+
+
+def _format_range(low: str, high: str) -> str:
+    return low if low == high else _("%(low)s to %(high)s") % {"low": low, "high": high}
+
+
+def _quote(policies: Sequence[RecoveryPolicy]) -> str:
+    return ", ".join(f"“{display_name(policy.name)}”" for policy in policies)

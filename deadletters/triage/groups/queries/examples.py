@@ -1,0 +1,28 @@
+"""Find the letter from which the form of a new policy or alert rule is filled in."""
+
+from django.core.exceptions import ValidationError
+from django.http import QueryDict
+from django.utils import timezone
+
+from deadletters.base.filters import LetterFilter
+from deadletters.base.rights import AllowedSources
+from deadletters.models import DeadLetter
+from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.sources import get_filter_value
+from queues.masking.text import mask_text
+
+
+def find_example(query: QueryDict, allowed: AllowedSources) -> DeadLetter | None:
+    """Return the newest allowed letter that the `group` and `source` parameters select, if a form can name it."""
+    try:
+        filters = LetterFilter.parse({name: query.get(name, "") for name in ("group", "source")})
+    except ValidationError:
+        return None
+    if not filters.group:
+        return None
+    querysets = [letters.filter(allowed.as_filter()) for letters in listing.get_querysets(filters, timezone.now())]
+    letters = listing.fetch(querysets, None, 1)
+    name = letters[0].message_type if letters else ""
+    # The form would reveal a masked name, and an empty name or a * would match other types.
+    is_usable = name and "*" not in name and name == mask_text(name).strip()
+    return letters[0] if is_usable and get_filter_value(letters[0].source_table) else None

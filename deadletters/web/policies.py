@@ -1,0 +1,161 @@
+"""The Policies page: the list of recovery policies, and the pages that change it."""
+
+from collections.abc import Sequence
+from copy import copy
+from http import HTTPStatus
+from typing import Any
+
+from django import forms
+from django.contrib import messages
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_http_methods, require_POST, require_safe
+
+from deadletters.base.display.sections import load_section
+from deadletters.base.exceptions import StaleChange
+from deadletters.base.labels import display_name
+from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER, VIEW
+from deadletters.base.rights import get_allowed_sources
+from deadletters.lifecycle.rules import ORDINARY_CAUSES
+from deadletters.lifecycle.schedule import is_recovery_enabled
+from deadletters.models import RecoveryPolicy
+from deadletters.recovery.policies import activity, known, order, services
+from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm, describe_reason
+from deadletters.recovery.policies.preview import describe_deletion, format_error
+from deadletters.recovery.progress import format_duration
+from deadletters.triage.groups.queries.examples import find_example
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.http import report_cancellation
+from deadletters.web.common.params import allow_params
+
+require_form_methods = require_http_methods(["GET", "HEAD", "POST"])
+
+
+class MoveForm(forms.Form):
+    """`seen` has the IDs of the policies, in the order in which the page showed them."""
+
+    direction = forms.ChoiceField(choices=[("up", "up"), ("down", "down")])
+    seen = forms.RegexField(r"\A([0-9]{1,19}( [0-9]{1,19})*)?\Z", required=False)
+
+
+@require_permission(VIEW)
+@require_safe
+@allow_params()
+def policy_list(request: HttpRequest) -> HttpResponse:
+    policies = list(RecoveryPolicy.objects.all())
+    rows = _build_rows(request.user, policies)
+    context = {
+        "rows": [row for row in rows if not row["policy"].is_default],
+        "default_rows": [row for row in rows if row["policy"].is_default],
+        "seen": " ".join(str(policy.pk) for policy in policies if not policy.is_default),
+        "can_add": bool(get_allowed_sources(request.user, ADD_POLICY, RECOVER)),
+        "is_enabled": is_recovery_enabled(),
+        "days": activity.DAYS,
+    }
+    return render(request, "deadletters/policies/list.html", context)
+
+
+def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str, Any]]:
+    hidden = load_section("hidden policies", lambda: order.find_hidden(policies)).value or {}
+    done = load_section("policy activity", lambda: activity.get_activity([each.pk for each in policies])).value or {}
+    may_change, may_delete = (get_allowed_sources(user, name, RECOVER) for name in (CHANGE_POLICY, DELETE_POLICY))
+    return [
+        {
+            "policy": policy,
+            "error": format_error(policy.error_class, policy.error_code),
+            "reason": "" if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason),
+            "delay": format_duration(policy.first_delay_seconds),
+            "hidden_by": hidden.get(policy.pk),
+            "activity": done.get(policy.pk),
+            "can_change": may_change.covers([policy.source] if policy.source else None),
+            "can_delete": may_delete.covers([policy.source] if policy.source else None),
+        }
+        for policy in policies
+    ]
+
+
+@require_permission(ADD_POLICY)
+@require_form_methods
+@allow_params("group", "source")
+def add(request: HttpRequest) -> HttpResponse:
+    """Add a policy. The `group` and `source` parameters fill in the form from the group's newest letter."""
+    services.authorize(request.user, ADD_POLICY)
+    if request.method == "POST" or "group" not in request.GET:
+        return _edit(request, None, RecoveryPolicy())
+    letter = find_example(request.GET, get_allowed_sources(request.user, ADD_POLICY, RECOVER))
+    selectors = known.get_selectors(letter) if letter else None
+    if selectors is None:
+        messages.warning(request, _("The form is empty, because the group has no letter whose values it can show."))
+        return _edit(request, None, RecoveryPolicy())
+
+    policy = RecoveryPolicy(**selectors)
+    cause = selectors.pop("cause")
+    if existing := RecoveryPolicy.objects.filter(**selectors, cause__in=[cause] if cause else ["", *ORDINARY_CAUSES]):
+        messages.warning(request, _("These letters already have this policy."))
+        may_change = policy.source in get_allowed_sources(request.user, CHANGE_POLICY)
+        return redirect("deadletters:policy_edit", existing[0].pk) if may_change else redirect(existing[0])
+    return _edit(request, None, policy)
+
+
+@require_permission(CHANGE_POLICY)
+@require_form_methods
+@allow_params()
+def edit(request: HttpRequest, policy_id: int) -> HttpResponse:
+    policy = get_object_or_404(RecoveryPolicy, pk=policy_id)
+    services.authorize(request.user, CHANGE_POLICY, policy)
+    return _edit(request, policy, copy(policy))
+
+
+def _edit(request: HttpRequest, before: RecoveryPolicy | None, policy: RecoveryPolicy) -> HttpResponse:
+    form = PolicyForm(request.POST if request.method == "POST" else None, instance=policy)
+    allowed = get_allowed_sources(request.user, CHANGE_POLICY if before else ADD_POLICY, RECOVER)
+    widget = form.fields["source"].widget
+    widget.choices = [(name, label) for name, label in widget.choices if allowed.covers([name] if name else None)]
+    if form.is_bound and not form.errors:
+        services.authorize_save(request.user, before, policy)
+    if form.is_valid():
+        try:
+            cancellation = services.save_policy(policy, user=request.user, version=form.cleaned_data["version"])
+        except StaleChange:
+            form.add_error(None, STALE_MESSAGE)
+        else:
+            messages.success(request, _("Saved the policy “%(name)s”.") % {"name": display_name(policy.name)})
+            report_cancellation(request, cancellation)
+            return redirect("deadletters:policy_list")
+    status = HTTPStatus.UNPROCESSABLE_ENTITY if form.errors else HTTPStatus.OK
+    return render(request, "deadletters/policies/form.html", {"form": form, "before": before}, status=status)
+
+
+@require_permission(CHANGE_POLICY)
+@require_POST
+def move(request: HttpRequest, policy_id: int) -> HttpResponse:
+    form = MoveForm(request.POST)
+    cancellation = None
+    if form.is_valid():
+        is_up, seen_ids = form.cleaned_data["direction"] == "up", [int(pk) for pk in form.cleaned_data["seen"].split()]
+        try:
+            cancellation = services.move_policy(policy_id, is_up=is_up, user=request.user, seen_ids=seen_ids)
+        except RecoveryPolicy.DoesNotExist:
+            raise Http404 from None
+    if cancellation is None:
+        messages.warning(request, _("Nothing was moved. This is the current order."))
+    else:
+        messages.success(request, _("Moved the policy."))
+        report_cancellation(request, cancellation)
+    return redirect("deadletters:policy_list")
+
+
+@require_permission(DELETE_POLICY)
+@require_form_methods
+@allow_params()
+def delete(request: HttpRequest, policy_id: int) -> HttpResponse:
+    policy = get_object_or_404(RecoveryPolicy, pk=policy_id)
+    services.authorize(request.user, DELETE_POLICY, policy)
+    if request.method != "POST":
+        context = {"policy": policy, "effects": describe_deletion(policy)}
+        return render(request, "deadletters/policies/delete.html", context)
+    cancellation = services.delete_policy(policy_id, user=request.user)
+    messages.success(request, _("Deleted the policy “%(name)s”.") % {"name": display_name(policy.name)})
+    report_cancellation(request, cancellation)
+    return redirect("deadletters:policy_list")

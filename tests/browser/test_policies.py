@@ -1,0 +1,41 @@
+"""The Policies page in a browser, without JavaScript."""
+
+import pytest
+from playwright.sync_api import expect
+
+from deadletters.models import FailureGroup, RecoveryPolicy
+from deadletters.triage.groups import rollup
+from tests.support.browser import find_overflow, sign_in
+from tests.support.protocol import RemoteWorker
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+
+def test_lead_adds_moves_and_deletes_a_policy(open_page, lead):
+    worker = RemoteWorker()
+    for number in range(4):
+        worker.fail(id=str(number), error="bank.Unavailable [HTTP 503]: later", attempts=4)
+    rollup.roll_up()
+    RecoveryPolicy.objects.create(name="Never charge twice", message_type="*.charge", mode="manual")
+    page = open_page(viewport={"width": 1400, "height": 900}, java_script_enabled=False)
+    sign_in(page, lead.username, FailureGroup.objects.get().get_absolute_url())
+
+    page.get_by_role("link", name="Recover these automatically").click()
+    expect(page.locator("#policy-doubt")).to_contain_text("Never charge twice")
+    page.get_by_role("button", name="Save").click()
+    expect(page.locator("[data-hidden]")).to_have_count(1)
+    page.get_by_role("button", name="Move “Recover billing.charge” up").click()
+    expect(page.locator("[data-hidden]")).to_have_count(0)
+    page.get_by_role("link", name="Edit “Recover billing.charge”").click()
+    page.get_by_text("Advanced").click()
+    expect(page.get_by_label("Reason")).to_be_in_viewport(ratio=1)
+    expect(page.get_by_role("button", name="Save")).to_be_in_viewport(ratio=1)
+    expect(page.get_by_label("Source")).to_be_in_viewport(ratio=1)
+
+    page.set_viewport_size({"width": 390, "height": 800})
+    assert find_overflow(page) == []
+    page.get_by_role("link", name="Cancel").click()
+    assert find_overflow(page) == []
+    page.get_by_role("link", name="Delete “Never charge twice”").click()
+    page.get_by_role("button", name="Delete").click()
+    expect(page.locator("#policies tbody tr")).to_have_count(1)

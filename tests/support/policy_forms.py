@@ -1,0 +1,22 @@
+"""Submit the form for a policy, on the Policies page or in the admin."""
+
+from typing import Any
+
+from django.test import Client
+
+from tests.support.html import get_form_data, select
+
+FORM = "#policy-form, #recoverypolicy_form"
+
+
+def post(client: Client, url: str, **values: Any) -> Any:
+    """Open the form, change some values, and choose Save once."""
+    return client.post(url, get_form_data(client.get(url), FORM) | values)
+
+
+def submit(client: Client, url: str, **values: Any) -> Any:
+    """Like `post`, but choose Save again if the form asks for a review."""
+    response = post(client, url, **values)
+    if response.status_code == 200 and select(response, "#policy-review"):
+        return client.post(url, get_form_data(response, FORM))
+    return response

@@ -1,0 +1,42 @@
+"""The default policies, with real drainers."""
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.models import DeadLetter, Decision
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.letters import services
+from queues import append_event
+from tests.support.budgets import AMPLE_SECONDS
+from tests.support.factories import create_user
+from tests.support.scheduling import scan
+from tests.support.waiting import pass_time
+
+pytestmark = pytest.mark.slow
+
+
+def test_event_that_fails_through_a_long_outage_is_held_and_can_be_applied_in_order(shop):
+    payloads = ["first", "outage", "last"]
+    for payload in payloads:
+        append_event("account", "test.Added", payload)
+
+    for hours in (2, 2, 2, 24, 24):
+        assert shop.drainer("perspectives").wait() == 0, shop.log()
+        pass_time(timedelta(hours=hours))
+        scan()
+        dispatch_runs(AMPLE_SECONDS)
+
+    letter = DeadLetter.objects.get()
+    assert letter.recoveries_total == 3
+    assert letter.hold_reason == Decision.EXHAUSTED
+    assert decide([letter.pk], now=timezone.now())[letter.pk].needs_person
+    assert shop.effects() == ["first"]
+
+    shop.gate.touch()
+    services.recover(dead_letter_id=letter.pk, user=create_user("olga", "Operators"))
+
+    assert shop.drainer("perspectives").wait() == 0, shop.log()
+    assert shop.effects() == payloads
