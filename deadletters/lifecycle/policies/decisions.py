@@ -9,9 +9,9 @@ from uuid import UUID
 from django.forms.models import model_to_dict
 
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy
+from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy, RecoveryStatus
 from deadletters.models.groups import UNTIL_UNMUTED
-from queues.db import fetch_all, uuid_array
+from queues.db import Row, fetch_all, uuid_array
 from queues.store.controls import database_now
 
 _AT_GATE = (Decision.DUE, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
@@ -94,7 +94,11 @@ def decide(
           FROM deadletters_decide(%s::uuid[], %s, %s, %s, %s) d
     """
     policies_json = None if policies is None else _serialize(policies)
-    is_enabled = policies is not None or is_recovery_enabled()
+    arguments = [uuid_array(ids), now, reschedule, policies_json]
+    rows = fetch_all(sql, [*arguments, True])
+    # The schedule is rarely disabled, and most letters do not depend on it.
+    if policies is None and any(map(_may_need_schedule, rows)) and not is_recovery_enabled():
+        rows = fetch_all(sql, [*arguments, False])
     return {
         row.dead_letter_id: LetterDecision(
             letter_id=row.dead_letter_id,
@@ -108,8 +112,14 @@ def decide(
             max_recoveries=row.max_recoveries,
             sends_left=row.sends_left,
         )
-        for row in fetch_all(sql, [uuid_array(ids), now, reschedule, policies_json, is_enabled])
+        for row in rows
     }
+
+
+def _may_need_schedule(row: Row) -> bool:
+    if row.recovery_status == RecoveryStatus.RECOVERING or row.decision == Decision.AWAITS_GROUP:
+        return False
+    return bool(row.kind == DecisionKind.AUTOMATIC or row.decision == Decision.UNSCHEDULED)
 
 
 def _serialize(policies: Iterable[RecoveryPolicy]) -> str:

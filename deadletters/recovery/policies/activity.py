@@ -28,8 +28,11 @@ _LETTERS_SQL = """
 SELECT p.policy_id, count(*) AS letters
   FROM (SELECT dead_letter_id FROM wh_dead_letters WHERE recovery_status = %s
          ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) newest
- CROSS JOIN LATERAL (SELECT l AS letter FROM wh_dead_letters l WHERE l.dead_letter_id = newest.dead_letter_id LIMIT 1) l
- CROSS JOIN LATERAL deadletters_get_policy(l.letter) p
+ CROSS JOIN LATERAL (
+       SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(
+              l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code,
+              NULL) p
+        WHERE l.dead_letter_id = newest.dead_letter_id LIMIT 1) p
  GROUP BY 1
 """
 

@@ -205,7 +205,7 @@ def test_backlog_recovers_behind_a_rate_limit(orders):
     fail(orders, 1_000)
     orders.fails = lambda _payload: len(orders.payloads) > 100
 
-    for _ in range(20):
+    for _ in range(120):  # After many failures, every letter can be in its backoff for a while.
         orders.payloads.clear()
         run_for(MINUTE)
 

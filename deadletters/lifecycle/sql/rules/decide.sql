@@ -121,7 +121,8 @@ BEGIN
                -- not be delivered starts it too.
                greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz,
                         CASE WHEN d.last_event = 'withdraw' AND d.current_item_id IS NOT NULL THEN d.last_recovery_at END) AS failed_at,
-               CASE WHEN p.is_automatic THEN deadletters_get_eta(d.dead_letter_id, d.metadata, d.origin, d.envelope, p_now) END AS eta,
+               CASE WHEN p.is_automatic AND d.origin IS NOT NULL
+                    THEN deadletters_get_eta(d.dead_letter_id, d.metadata, d.origin, d.envelope, p_now) END AS eta,
                d.decided_at > greatest(d.dead_lettered_at, d.last_recovery_at) AS is_released_or_reopened,
                p_policies IS NULL AND (r.restriction = 'awaits_group' OR deadletters_is_outdated(
                    d.error_fingerprint_version, d.fingerprint_checked_at, d.error_text)) AS awaits_group,
@@ -130,7 +131,8 @@ BEGIN
           FROM unnest(p_letters) AS requested(id)
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
          CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now, p_policies) r
-         CROSS JOIN LATERAL deadletters_get_policy(d, p_policies) p
+         CROSS JOIN LATERAL deadletters_evaluate_policy(
+               d.source_table, d.message_type, d.cause, d.failure_reason, d.source_reason, d.error_class, d.error_code, p_policies) p
     LOOP
         dead_letter_id := l.dead_letter_id;
         policy_id := l.policy_id;

@@ -56,13 +56,14 @@ CREATE FUNCTION deadletters_choose_policy(
      LIMIT 1
 $$;
 
--- Returns one row with a letter's policy. Its columns are NULL or false if none matches, or if awaits_error is true.
+-- Returns one row with the policy for these columns of a letter. Its columns are NULL or false if none matches, or if awaits_error is true.
 --
 -- awaits_handler: the letter had no handler, and is sent once there is one. A manual policy that a person has added
 --     prevents that.
 -- max_recoveries, first_delay_seconds: NULL if nothing but a person or a fix sends the letter.
-CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters, p_policies jsonb DEFAULT NULL)
-RETURNS TABLE (
+CREATE FUNCTION deadletters_evaluate_policy(
+    p_source text, p_type text, p_cause text, p_reason integer, p_source_reason text, p_class text, p_code text, p_policies jsonb
+) RETURNS TABLE (
     policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
     first_delay_seconds integer, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
@@ -73,14 +74,23 @@ RETURNS TABLE (
            p.awaits_error IS TRUE
       FROM (SELECT) one_row
       LEFT JOIN deadletters_choose_policy(
-           p_letter.source_table, p_letter.message_type,
-           deadletters_get_cause(p_letter.cause, p_letter.failure_reason, p_letter.source_reason), p_letter.failure_reason,
-           p_letter.error_class, p_letter.error_code, (p_letter.source_reason IN ({{lost_worker_reasons}})) IS TRUE,
-           p_policies) p ON true
+           p_source, p_type, deadletters_get_cause(p_cause, p_reason, p_source_reason), p_reason, p_class, p_code,
+           (p_source_reason IN ({{lost_worker_reasons}})) IS TRUE, p_policies) p ON true
      CROSS JOIN LATERAL (
            SELECT (p.mode <> 'manual' AND NOT p.awaits_error) IS TRUE AS is_automatic,
-                  (p_letter.cause = 'no_handler') IS TRUE
+                  (p_cause = 'no_handler') IS TRUE
                       AND (p.mode = 'manual' AND p.is_default) IS NOT FALSE AS awaits_handler) sends
+$$;
+
+-- Calls deadletters_evaluate_policy for a letter. PostgreSQL copies the row with its payload, so pages must not call it.
+CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters, p_policies jsonb DEFAULT NULL)
+RETURNS TABLE (
+    policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
+    first_delay_seconds integer, awaits_error boolean
+) LANGUAGE sql STABLE AS $$
+    SELECT * FROM deadletters_evaluate_policy(
+           p_letter.source_table, p_letter.message_type, p_letter.cause, p_letter.failure_reason, p_letter.source_reason,
+           p_letter.error_class, p_letter.error_code, p_policies)
 $$;
 
 -- Returns the names of a letter's linked tasks that have no automatic policy. The name '*' could be any task, so no
@@ -108,7 +118,8 @@ CREATE FUNCTION deadletters_may_repeat(p_letter uuid, p_policies jsonb DEFAULT N
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (
-        SELECT FROM wh_dead_letters l, deadletters_get_policy(l, p_policies) p
+        SELECT FROM wh_dead_letters l, deadletters_evaluate_policy(
+               l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code, p_policies) p
          WHERE l.dead_letter_id = p_letter AND p.mode = 'repeat' AND l.source_reason IS DISTINCT FROM 'task_revoked'
            AND deadletters_get_manual_links(p_letter, p_policies, true) = '{}');
 END $$;

@@ -68,7 +68,7 @@ def count_waits(
 ) -> dict[UUID, list[GroupWait]]:
     """Return the waits of each group: first those that need a person, and then the largest.
 
-    Makes three queries.
+    Makes two queries, and may also read the schedule.
 
     Args:
         group_ids: The groups. One that has no open, held or recovering letter gets an empty list.
