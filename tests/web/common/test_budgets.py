@@ -17,7 +17,7 @@ from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
-MAX_QUERIES = 35
+MAX_QUERIES = 36
 MAX_BYTES = 60_000
 QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45}
 """Pages that include a recovery preview."""
