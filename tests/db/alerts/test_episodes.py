@@ -27,7 +27,6 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
-from deadletters.recovery import services
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
 from deadletters.triage.groups.queries.episodes import MIN_LETTERS
 from deadletters.triage.groups.refingerprint import update_groups
@@ -296,14 +295,13 @@ def test_failed_sends_do_not_make_a_rule_match_anew(orders, kind):
 
 
 @pytest.mark.parametrize("kind", [AlertKind.EPISODE, AlertKind.NEEDS_PERSON])
-def test_letter_that_is_held_after_a_day_without_a_send_is_announced(operator, kind):
+def test_letter_that_is_held_after_a_day_without_a_send_is_announced(kind):
     AlertRule.objects.all().delete()
     AlertRule.objects.create(kind=kind, channel="default")
     dead_letter_messages(1)
     check()
     pass_time(minutes=10)
-    scan()
-    services.pause(user=operator, run_id=RecoveryRun.objects.get().pk)
+    scan()  # No dispatcher runs, so the letter's turn never comes.
     pass_time(hours=23, minutes=55)
     check()
 
