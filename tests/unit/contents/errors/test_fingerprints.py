@@ -1,5 +1,7 @@
 """Which Python errors share a fingerprint."""
 
+import string
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -47,11 +49,14 @@ INSTALL_PATHS = (
     "/home/ann/src/shop/handlers.py",
     "C:\\apps\\shop\\handlers.py",
 )
+# Any text but ASCII letters, from which Hypothesis can build an error code such as "InvalidToken" or "HTTP 503".
+DATA_CHARACTERS = st.characters(exclude_categories=["Cs"], exclude_characters=string.ascii_letters)
+DATA = st.text(DATA_CHARACTERS, max_size=300) | st.sampled_from(["Ann Lee", "ann@shop.example", "A-17", "blueShirt"])
 
 
 @given(
-    order=st.integers() | st.uuids() | st.text(max_size=300) | st.datetimes(),
-    names=st.sets(st.text(max_size=20), max_size=8),
+    order=st.integers() | st.uuids() | DATA | st.datetimes(),
+    names=st.sets(DATA, max_size=8),
     blank_lines=st.integers(0, 30),
     file=st.sampled_from(INSTALL_PATHS),
 )
