@@ -201,7 +201,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
         for wait in waits[group.pk]:
             if wait.needs_person and wait.decision in HOLD_REASONS and matches_type(rule, wait.message_type):
                 finding = describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
-                yield replace(finding, detail=f"{wait.decision.reason} {wait.decision.way_out}\n{finding.detail}")
+                yield replace(finding, detail=f"{wait.sentence}\n{finding.detail}")
                 break
 
 

@@ -299,7 +299,7 @@ def format_counts(counts: Mapping[str, int]) -> str:
 
 def _explain(waits: Sequence[GroupWait]) -> list[str]:
     # After a colon, the text that follows a name such as reset_password would be masked.
-    return [f"{w.decision.reason} {w.decision.way_out} ({mask_text(w.message_type)})" for w in waits[:MAX_NAMES]]
+    return [f"{w.sentence} ({mask_text(w.message_type)})" for w in waits[:MAX_NAMES]]
 
 
 def _format_time(at: datetime) -> str:

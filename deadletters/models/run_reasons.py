@@ -96,5 +96,5 @@ def format_item_reason(code: str, params: object) -> str:
     """Return the translated label of `RecoveryItem.reason`. That of a `Decision` is its sentence, as a phrase."""
     if code in ItemReason.values or code not in list(Decision):
         return format_reason(ItemReason, code, params)
-    sentence = str(Decision(code).reason)
+    sentence = str(Decision(code).general_sentence)
     return sentence[:1].lower() + sentence[1:].removesuffix(".")

@@ -104,11 +104,11 @@ class BacklogRow:
 
     @property
     def reasons(self) -> list[GroupWait]:
-        """The largest wait of each decision."""
-        by_decision: dict[Decision, GroupWait] = {}
+        """The largest wait with each sentence."""
+        by_sentence: dict[str, GroupWait] = {}
         for wait in self.waits:
-            by_decision.setdefault(wait.decision, wait)
-        return list(by_decision.values())
+            by_sentence.setdefault(wait.sentence, wait)
+        return list(by_sentence.values())
 
     @property
     def types(self) -> list[str]:

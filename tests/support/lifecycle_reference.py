@@ -43,7 +43,9 @@ def describe_class(rule: WarningRule) -> str:
 
 
 def render_waits(decisions: Iterable[Decision]) -> str:
-    return render_table(["Code", "Reason", "Way out"], ((f"`{each}`", each.reason, each.way_out) for each in decisions))
+    return render_table(
+        ["Code", "Kind", "Meaning"], ((f"`{each}`", each.kind.label, each.general_sentence) for each in decisions)
+    )
 
 
 def render_items() -> str:
@@ -89,7 +91,7 @@ def render_page() -> str:
             (describe_policy(RecoveryPolicy(**values)) for values in DEFAULT_POLICIES),
         ),
         "holds": render_waits(holds),
-        "waits": render_waits(each for each in Decision if each.reason and each not in holds),
+        "waits": render_waits(each for each in Decision if each is not Decision.INACTIVE and each not in holds),
         "warnings": render_table(["Code", "Class", "Meaning", "Ends with"], warnings),
     }
     pattern = r"(?s)(?P<start><!-- generated: (?P<name>\w+) -->\n).*?(?=<!-- end -->)"

@@ -105,7 +105,7 @@ class Preview:
             yield _("It holds %(letters)s with no sends or time left.") % count(decisions[Decision.EXHAUSTED])
         for decision, letters in decisions.items():
             if self.policy.is_automatic and decision not in (*SENDING, Decision.EXHAUSTED):
-                yield f"{_('For now, it skips %(letters)s:') % count(letters)} {decision.reason}"
+                yield f"{_('For now, it skips %(letters)s:') % count(letters)} {decision.general_sentence}"
             elif decision is Decision.AWAITS_HANDLER:
                 yield _("A handler that appears still recovers %(letters)s.") % count(letters)
         if unparsed := self.simulation.counts.get(Effect.UNPARSED):

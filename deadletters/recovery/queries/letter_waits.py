@@ -6,9 +6,10 @@ from uuid import UUID
 
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.models import DeadLetter, Decision
+from deadletters.models import DeadLetter, Decision, DecisionKind
 from deadletters.recovery.queries.runs import read_retry_errors
 from deadletters.triage.letters.queries.detail import get_secrets
+from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_value
 
 _NOT_BY_POLICY = (Decision.REQUESTED, Decision.IN_RUN, Decision.GIVEN_UP)
@@ -20,12 +21,15 @@ class LetterWait:
     """The reason for which a letter waits. See `LetterDecision`.
 
     Attributes:
+        sentence: Why the letter waits and, if it needs a person, what to do. Masked plain text.
         policy_id: The letter's policy, if that explains the wait. `policy_name` is not masked.
         earlier_letter_id: The letter of its stream that has to go first.
         error: The masked error after which a recovery is retrying.
     """
 
     decision: Decision
+    kind: DecisionKind
+    sentence: str
     until: datetime | None
     run_id: UUID | None
     policy_id: int | None
@@ -53,6 +57,8 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
     errors = read_retry_errors([letter.pk]) if with_error and wait.decision is Decision.RETRYING else {}
     return LetterWait(
         decision=wait.decision,
+        kind=wait.kind,
+        sentence=describe_waits([wait])[letter.pk],
         until=wait.waits_until,
         run_id=wait.run_id,
         policy_id=wait.policy_id if has_policy and wait.decision not in _NOT_BY_POLICY else None,

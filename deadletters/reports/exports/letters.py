@@ -23,7 +23,7 @@ from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.letters import mask_field, mask_letter
 from deadletters.lifecycle.rules import HELD, HOLD_REASONS, WarningClass
 from deadletters.models import DeadLetter, Decision
-from deadletters.recovery.queries.letter_waits import get_eta, get_wait
+from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
 from deadletters.reports.exports import queries
 from deadletters.reports.exports.formats import ExportFormat, stream_export
 from deadletters.reports.shapes import (
@@ -119,11 +119,18 @@ LETTER_ROW = Shape(
         help_text="Why the letter is held, apart from a hold by an operator or its group.",
     ),
 )
+
+
+def _get_untranslated_wait(letter: DeadLetter) -> LetterWait | None:
+    with translation.override(None):
+        return get_wait(letter, now=timezone.now())
+
+
 LETTER_WAIT = Shape(
     "LetterWait",
-    code=Choice([decision for decision in Decision if decision.reason], "decision"),
-    reason=Text(lambda wait: _untranslated(wait.decision.reason)),
-    way_out=Text(lambda wait: _untranslated(wait.decision.way_out), help_text="What ends the wait."),
+    code=Choice([decision for decision in Decision if decision is not Decision.INACTIVE], "decision"),
+    reason=Text("sentence", help_text="Why the letter waits and, if it needs a person, what to do."),
+    way_out=Text("sentence", help_text="The same sentence as `reason`."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
     run_id=Id(null=True, help_text="The run that will send the letter, if there is one yet."),
     max_recoveries=Integer(null=True, help_text="Its policy's limit. Null if no policy sends the letter."),
@@ -142,7 +149,7 @@ LETTER = Shape(
     **_BASE_LETTER.fields,
     source_reason=LETTER_ROW.fields["source_reason"],
     hold_reason=LETTER_ROW.fields["hold_reason"],
-    wait=Nested(LETTER_WAIT, lambda letter: get_wait(letter, now=timezone.now()), null=True),
+    wait=Nested(LETTER_WAIT, _get_untranslated_wait, null=True),
     eta=Time(get_eta, null=True, help_text="The future time for which the sender has scheduled the task."),
     fingerprint_version=Integer("error_fingerprint_version", null=True),
     original_message_id=Id("original_id", null=True),
@@ -164,11 +171,6 @@ LETTER = Shape(
     payload_version=Integer(lambda letter: letter.edited_version or 1),
     **_PAYLOAD.fields,
 )
-
-
-def _untranslated(text: Any) -> str:
-    with translation.override(None):
-        return str(text)
 
 
 def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:

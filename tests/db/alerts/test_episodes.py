@@ -156,7 +156,7 @@ def test_payment_among_automatic_letters_is_reported_and_keeps_the_episode_from_
     fail_payment()
     (left,) = check()
     assert left.title == "Needs a person: ValueError in pay.Charge"
-    assert str(Decision.MANUAL.reason) in left.body
+    assert str(Decision.MANUAL.general_sentence) in left.body
     fail_payment()
     heal(orders)
     pass_time(hours=23)
@@ -309,7 +309,7 @@ def test_letter_that_is_held_after_a_day_without_a_send_is_announced(kind):
     scan()
 
     (notification,) = check()
-    assert str(Decision.EXHAUSTED.reason) in notification.body
+    assert "without success" in notification.body
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])

@@ -46,7 +46,7 @@ def check():
 def test_group_alerts_once_in_each_episode(reason):
     first = hold(reason)
     (body,) = check()
-    assert f"{reason.reason} {reason.way_out}" in body
+    assert str(reason.general_sentence) in body
     second = hold(reason)
     assert check() == []
 

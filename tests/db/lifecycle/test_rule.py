@@ -402,7 +402,6 @@ class Operations(RuleBasedStateMachine):
     @invariant()
     def every_wait_has_a_stored_reason(self):
         for letter, decision in self.get_decisions().items():
-            assert decision.way_out
             assert decision is not Decision.UNSCHEDULED
             if letter.recovery_status == HELD:
                 awaits_fix = letter.hold_reason == Decision.EXHAUSTED and decision is Decision.AWAITS_BUILD

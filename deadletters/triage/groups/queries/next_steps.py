@@ -15,7 +15,7 @@ _SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.STREAM_BLOCKED, De
 
 @dataclass(frozen=True)
 class NextStep:
-    """The waits that differ only in source, type and policy."""
+    """The waits that differ only in source and type."""
 
     waits: Sequence[GroupWait]
 
@@ -47,6 +47,6 @@ def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> lis
     waits = count_waits([group_id], source=source, now=now)[group_id]
     by_reason = defaultdict(list)
     for wait in waits:
-        by_reason[wait.decision, wait.needs_person, wait.is_automatic, wait.run_id].append(wait)
+        by_reason[wait.decision, wait.kind, wait.sentence, wait.run_id].append(wait)
     steps = [NextStep(alike) for alike in by_reason.values()]
     return sorted(steps, key=lambda step: (not step.newest.needs_person, not step.newest.is_automatic, -step.letters))

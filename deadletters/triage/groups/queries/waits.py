@@ -14,8 +14,9 @@ from uuid import UUID
 from django.utils import timezone
 
 from deadletters.lifecycle.policies.decisions import LetterDecision, decide
-from deadletters.models import Decision
+from deadletters.models import Decision, DecisionKind
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
+from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_all, uuid_array
 
 SAMPLE_SIZE = 200
@@ -34,28 +35,35 @@ class GroupWait:
     """The letters of one group, source and type that wait for the same reason.
 
     Attributes:
+        sentence: Why the letters wait and, if they need a person, what to do. Masked plain text.
         message_type: Not masked.
         is_lower_bound: There may be more than `letters`, because not all were examined.
-        needs_person: Automation has left the letters to a person.
-        is_automatic: The wait ends without a person. Neither is true after a person's own hold, mute or pause.
         until: The earliest known end of a wait. In a run, this is its start or its next canary.
         letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
         policy_id: The policy of that letter. `policy_name` is not masked.
     """
 
     decision: Decision
+    kind: DecisionKind
+    sentence: str
     source: str
     message_type: str
     letters: int
     is_lower_bound: bool
-    needs_person: bool
-    is_automatic: bool
     until: datetime | None
     letter_id: UUID
     last_failed_at: datetime
     run_id: UUID | None
     policy_id: int | None
     policy_name: str | None
+
+    @property
+    def needs_person(self) -> bool:
+        return self.kind is DecisionKind.NEEDS_PERSON
+
+    @property
+    def is_automatic(self) -> bool:
+        return self.kind is DecisionKind.AUTOMATIC
 
 
 def count_waits(
@@ -68,7 +76,7 @@ def count_waits(
 ) -> dict[UUID, list[GroupWait]]:
     """Return the waits of each group: first those that need a person, and then the largest.
 
-    Makes two queries, and may also read the schedule.
+    Makes two queries and those of `describe_waits`, and may also read the schedule.
 
     Args:
         group_ids: The groups. One that has no open, held or recovering letter gets an empty list.
@@ -90,10 +98,12 @@ def count_waits(
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
     alike = defaultdict(list)
-    for wait in decide(list(letters), now=now or timezone.now()).values():
+    decisions = list(decide(list(letters), now=now or timezone.now()).values())
+    sentences = describe_waits(decisions)
+    for wait in decisions:
         if wait.decision is not Decision.INACTIVE:  # It was recovered between the two queries.
             letter = letters[wait.letter_id]
-            reason = (wait.decision, wait.needs_person, wait.is_automatic)
+            reason = (wait.decision, wait.kind, sentences[wait.letter_id])
             alike[letter.group_id, letter.source, letter.message_type, reason].append(wait)
 
     for waits in sorted(alike.values(), key=lambda waits: (not waits[0].needs_person, -len(waits), waits[0].decision)):
@@ -102,12 +112,12 @@ def count_waits(
         by_group[letter.group_id].append(
             GroupWait(
                 decision=newest.decision,
+                kind=newest.kind,
+                sentence=sentences[newest.letter_id],
                 source=letter.source,
                 message_type=letter.message_type,
                 letters=len(waits),
                 is_lower_bound=any(letters[wait.letter_id].is_partial for wait in waits),
-                needs_person=newest.needs_person,
-                is_automatic=newest.is_automatic,
                 until=_get_earliest_end(waits),
                 letter_id=newest.letter_id,
                 last_failed_at=letter.dead_lettered_at,

@@ -1,0 +1,131 @@
+"""Put each wait into one sentence: why letters wait and, if they need a person, what to do.
+
+Pages, notifications and the API all show these sentences. Each must read well under one letter and after "3 letters of
+shop.send_mail.", so none says "this letter". None contains a time.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+from uuid import UUID
+
+from django.utils.translation import gettext, ngettext
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.labels import display_name
+from deadletters.common.text import escape_controls
+from deadletters.contents.payloads.page_errors import hide_in_letter_errors
+from deadletters.lifecycle.policies.decisions import LetterDecision
+from deadletters.models import Decision, DecisionKind
+from queues.db import fetch_all, uuid_array
+from queues.masking.text import mask_and_truncate
+
+MAX_QUOTE = 300
+
+QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
+    (Decision.HAS_WARNINGS, DecisionKind.NEEDS_PERSON): _("Recover or give up after reading this warning: “%(fact)s”"),
+    (Decision.IN_FLIGHT, DecisionKind.AUTOMATIC): _("Automatic recovery waits because of this warning: “%(fact)s”"),
+    (Decision.IN_FLIGHT, DecisionKind.NEEDS_PERSON): _(
+        "Wait for the task’s result, or recover from the letter’s own page despite this warning: “%(fact)s”"
+    ),
+    (Decision.REFUSED, DecisionKind.NEEDS_PERSON): _("Remove the cause of this refusal, then recover: “%(fact)s”"),
+    (Decision.NEEDS_BUILD, DecisionKind.NEEDS_PERSON): _(
+        "Deploy a build that can run the task to all workers, because one refused it: “%(fact)s”"
+    ),
+    (Decision.LINKED_TASK, DecisionKind.NEEDS_PERSON): _(
+        "No policy recovers the linked task “%(fact)s”, so add one, or recover manually."
+    ),
+    (Decision.AWAITS_BUILD, DecisionKind.AUTOMATIC): _(
+        "Automatic recovery waits until all workers run build “%(fact)s”."
+    ),
+    (Decision.AWAITS_BUILD, DecisionKind.NEEDS_PERSON): _(
+        "Recovery has waited over a day for all workers to run build “%(fact)s”, so deploy it, correct its name, "
+        "or recover manually."
+    ),
+}
+"""`fact` is the result of `_FACTS_SQL`."""
+
+_QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
+_REFUSALS = (Decision.REFUSED, Decision.NEEDS_BUILD)
+
+_FACTS_SQL = """
+SELECT w.letter_id, w.decision, CASE
+       WHEN w.decision IN ('has_warnings', 'in_flight') THEN (
+            SELECT text FROM deadletters_get_warnings(w.letter_id) WHERE warning_class <> 'notice'
+             ORDER BY array_position(ARRAY['wait', 'person', 'repeat'], warning_class), text LIMIT 1)
+       WHEN w.decision = 'linked_task' THEN (array_remove(deadletters_get_manual_links(w.letter_id), '*'))[1]
+       WHEN w.decision = 'awaits_build' THEN (
+            SELECT b.build
+              FROM (SELECT * FROM wh_dead_letters WHERE dead_letter_id = w.letter_id LIMIT 1) l
+             CROSS JOIN LATERAL deadletters_get_restriction(w.letter_id, statement_timestamp()) r
+              LEFT JOIN LATERAL (
+                   SELECT g.muted_until_generation FROM deadletters_failure_groups g
+                    WHERE g.group_id = r.group_id AND (l.source_table = ANY (g.muted_sources)) IS NOT FALSE
+                    LIMIT 1) g ON true
+             CROSS JOIN unnest(ARRAY[l.muted_until_generation, g.muted_until_generation, r.fixed_in])
+                   WITH ORDINALITY AS b(build, number)
+             WHERE b.build <> '' ORDER BY deadletters_has_deployed(l.source_table, b.build), b.number LIMIT 1)
+       ELSE (SELECT refusal_text FROM deadletters_get_refusal(w.letter_id)) END AS fact
+  FROM unnest(%s::uuid[], %s::text[]) AS w(letter_id, decision)
+"""
+
+
+def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
+    """Return the sentence of each letter, as masked plain text.
+
+    Makes one query if a sentence quotes a warning, a refusal, a build or a linked task, and otherwise none. Hiding the
+    secrets in refusals takes the queries of `hide_in_letter_errors`.
+    """
+    facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
+    return {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
+
+
+def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
+    if not waits:
+        return {}
+    arguments = [uuid_array([wait.letter_id for wait in waits]), [str(wait.decision) for wait in waits]]
+    rows = [row for row in fetch_all(_FACTS_SQL, arguments) if row.fact]
+    facts = {row.letter_id: row.fact for row in rows}
+    if refusals := [(row.letter_id, row.fact) for row in rows if row.decision in _REFUSALS]:
+        facts |= {letter_id: text for (letter_id, _stored), text in hide_in_letter_errors(refusals).items()}
+    return {pk: escape_controls(" ".join(mask_and_truncate(fact, MAX_QUOTE).split())) for pk, fact in facts.items()}
+
+
+def _describe(wait: LetterDecision, fact: str) -> str:
+    if wait.kind is DecisionKind.SET_ASIDE and wait.decision.kind is not DecisionKind.SET_ASIDE:
+        return gettext("Muted. %(wait)s") % {"wait": _describe(wait._replace(kind=wait.decision.kind), fact)}
+    if fact and (sentence := QUOTING_SENTENCES.get((wait.decision, wait.kind))):
+        return str(sentence % {"fact": fact})
+    if wait.decision is Decision.RUN_PAUSED and wait.needs_person:
+        return gettext(
+            "The run has paused itself because another failure might not come back as a letter, so check the "
+            "consumer, then resume or stop the run."
+        )
+    return _describe_policy(wait) or str(wait.decision.general_sentence)
+
+
+def _describe_policy(wait: LetterDecision) -> str:
+    """Return a sentence that names the policy and its limit, or "" if they do not explain the wait."""
+    limit = wait.max_recoveries
+    if not limit or wait.policy_name is None:
+        return ""
+    if wait.decision in (Decision.SCHEDULED, Decision.DUE):
+        sentence = ngettext(
+            "The policy “%(policy)s” will send the task again, at most %(limit)d time.",
+            "The policy “%(policy)s” will send the task again, at most %(limit)d times.",
+            limit,
+        )
+    elif wait.decision is not Decision.EXHAUSTED:
+        return ""
+    elif wait.sends_left:
+        sentence = gettext(
+            "The policy “%(policy)s” stopped after a day without success, so fix the cause and recover, or give up."
+        )
+    else:
+        sentence = ngettext(
+            "The policy “%(policy)s” sent the task %(limit)d of %(limit)d time without success, so fix the cause and "
+            "recover, or give up.",
+            "The policy “%(policy)s” sent the task %(limit)d of %(limit)d times without success, so fix the cause and "
+            "recover, or give up.",
+            limit,
+        )
+    return sentence % {"policy": display_name(wait.policy_name), "limit": limit}

@@ -1,0 +1,109 @@
+"""The sentence that says why a letter waits."""
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.lifecycle.rules import HELD
+from deadletters.models import DeadLetter, Decision, FailureGroup, GroupState, RecoveryPolicy
+from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.queries.waits import count_waits
+from deadletters.triage.letters.queries.sentences import describe_waits
+from tests.support.factories import create_letter
+
+pytestmark = pytest.mark.django_db
+
+TOMORROW = timezone.now() + timedelta(days=1)
+
+
+def create_waiting(**fields):
+    letter = create_letter()
+    refingerprint.update_groups()
+    DeadLetter.objects.filter(pk=letter.pk).update(**{"next_recovery_at": TOMORROW, **fields})
+    return letter
+
+
+def get_decisions():
+    return list(decide(list(DeadLetter.objects.values_list("pk", flat=True)), now=timezone.now()).values())
+
+
+def describe(letter):
+    return describe_waits(get_decisions())[letter.pk]
+
+
+def warn(text, code="has_copy"):
+    return {"code": code, "text": text, "since": TOMORROW.isoformat()}
+
+
+def test_every_decision_has_a_sentence():
+    assert [each for each in Decision if not each.general_sentence] == []
+
+
+def test_strictest_warning_is_quoted():
+    letter = create_waiting(warnings=[warn("A part is done.", "may_have_run"), warn("There is a copy.")])
+
+    assert "“There is a copy.”" in describe(letter)
+
+
+def test_warning_that_ends_by_itself_is_quoted():
+    letter = create_waiting(warnings=[warn("There is a copy."), warn("Still queued.", "in_flight")])
+
+    assert "“Still queued.”" in describe(letter)
+
+
+def test_quoted_warning_is_masked():
+    secret = "hunter" + "2x9"
+    letter = create_waiting(warnings=[warn(f"Sent with password={secret} before.")])
+
+    assert secret not in describe(letter)
+
+
+def test_policy_and_its_limit_are_named():
+    letter = create_waiting()
+    RecoveryPolicy.objects.filter(pk=get_decisions()[0].policy_id).update(name="Mail", max_recoveries=7)
+
+    assert "“Mail”" in describe(letter)
+    assert "7 times" in describe(letter)
+
+
+@pytest.mark.parametrize(("sends", "expected"), [(7, "7 of 7 times"), (2, "after a day")])
+def test_end_of_automation_says_which_limit_was_reached(sends, expected):
+    letter = create_waiting(recovery_status=HELD, hold_reason="exhausted", recovery_attempts=sends)
+    RecoveryPolicy.objects.filter(pk=get_decisions()[0].policy_id).update(max_recoveries=7)
+
+    assert expected in describe(letter)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"state": GroupState.FIXED, "fixed_in_generation": "v9"}, {"muted_until_generation": "v9"}]
+)
+def test_awaited_build_is_named(fields):
+    letter = create_waiting()
+    FailureGroup.objects.update(**fields)
+
+    assert "build “v9”" in describe(letter)
+
+
+def test_mute_is_named_if_it_sets_another_wait_aside():
+    assert describe(create_waiting(cause="terminal", muted_until=TOMORROW)).startswith("Muted.")
+
+
+def test_letters_with_different_warnings_are_counted_apart():
+    for text in ("First.", "Second.", "Second."):
+        create_waiting(warnings=[warn(text)])
+
+    (waits,) = count_waits([FailureGroup.objects.get().pk]).values()
+
+    assert [(wait.letters, "Second." in wait.sentence) for wait in waits] == [(2, True), (1, False)]
+
+
+@pytest.mark.parametrize(("fields", "queries"), [({}, 0), ({"warnings": [warn("There is a copy.")]}, 1)])
+def test_number_of_queries_does_not_grow(fields, queries, django_assert_num_queries):
+    for _ in range(3):
+        create_waiting(**fields)
+    decisions = get_decisions()
+
+    with django_assert_num_queries(queries):
+        describe_waits(decisions)
