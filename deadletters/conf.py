@@ -23,7 +23,7 @@ MAX_RETENTION_DAYS = 36_500
 MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
-MAX_EPISODE_QUIET_SECONDS = 24 * 3600
+MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
 MAX_WAIT_SECONDS = 30 * 24 * 3600
 
 
@@ -76,8 +76,8 @@ class Conf:
     alert_channels: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Apprise URLs by name. Alert rules refer to the names."""
 
-    episode_quiet_seconds: float = 3600
-    """How long a group must have had no failure before its episode ends, if its letters are finished."""
+    incident_quiet_seconds: float = 3600
+    """How long a group must have had no new failure before the next one starts another incident."""
 
     base_url: str = ""
     """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
@@ -106,7 +106,7 @@ class Conf:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
         _check_seconds("WAIT_SECONDS", self.wait_seconds, MAX_WAIT_SECONDS)
-        _check_seconds("EPISODE_QUIET_SECONDS", self.episode_quiet_seconds, MAX_EPISODE_QUIET_SECONDS)
+        _check_seconds("INCIDENT_QUIET_SECONDS", self.incident_quiet_seconds, MAX_INCIDENT_QUIET_SECONDS)
         _check_subject_rules(self.subject_rules)
         _check_decoders(self.decoders)
         if not isinstance(self.connectors, Mapping):
@@ -195,6 +195,8 @@ def _is_path(value: object) -> bool:
 def conf() -> Conf:
     """Return the current settings. Raises InvalidSetting for an unknown key or an invalid value."""
     values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "DEADLETTERS", {}).items()}
+    if "episode_quiet_seconds" in values:  # Its name in 0.3.0.
+        values["incident_quiet_seconds"] = values.pop("episode_quiet_seconds")
     allowed = {field.name for field in fields(Conf)}
     for name, value in values.items():
         if name not in allowed:

@@ -24,10 +24,11 @@ from deadletters.triage.letters.queries.sources import get_source_choices
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
 KINDS_BY_FIELD = {
+    "scope": (),  # Empty means all incidents.
     "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
     "threshold": (AlertKind.SPIKE,),
 }
-"""The conditions that use each number."""
+"""The conditions that need a value in each field."""
 
 
 class AlertRuleForm(OptimisticLockForm):
@@ -53,7 +54,7 @@ class AlertRuleForm(OptimisticLockForm):
             message = "This source is a queue and has no connector. Use the condition “Workers silent”."
             self.add_error("source", forms.ValidationError(message, code="no_connector"))
         for name, kinds in KINDS_BY_FIELD.items():
-            if name in self.cleaned_data and self.cleaned_data[name] is None:
+            if name in self.cleaned_data and not self.cleaned_data[name]:
                 if self.cleaned_data.get("kind") in kinds:
                     self.add_error(name, forms.ValidationError("This condition needs a value.", code="required"))
                 else:
@@ -66,7 +67,11 @@ class AlertRuleAdmin(AuditedAdmin):
     has_sources = True
     form = AlertRuleForm
     ordering = ("name", "id")
-    list_display = ("name", "kind", "channel", "source", "message_type", "is_enabled")
+    list_display = ("name", "condition", "channel", "source", "message_type", "is_enabled")
+
+    @admin.display(ordering="kind")
+    def condition(self, rule: AlertRule) -> str:
+        return rule.get_scope_display() if rule.kind == AlertKind.INCIDENT else rule.get_kind_display()
 
     def get_sources(self, obj: AlertRule) -> list[str] | None:
         return [obj.source] if obj.source else None
@@ -80,11 +85,9 @@ class AlertRuleAdmin(AuditedAdmin):
             message = "The form is empty, because the group has no letter whose values can be entered here."
             self.message_user(request, message, messages.WARNING)
             return {}
-        # A spike of one letter reports the next failure, which the conditions for new and regressed groups do not.
         return {
-            "name": f"Failures of {letter.message_type}"[:100],
-            "kind": AlertKind.SPIKE,
-            "threshold": 1,
+            "name": f"Incidents of {letter.message_type}"[:100],
+            "kind": AlertKind.INCIDENT,
             "source": letter.source_table,
             "message_type": letter.message_type[:TYPE_PREFIX],
         }

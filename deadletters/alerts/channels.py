@@ -5,8 +5,9 @@ import logging
 import re
 from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
-from inspect import signature
+from functools import cache
 from typing import Any, ClassVar
+from urllib.parse import urlencode
 
 from django.db import transaction
 from django.db.models.functions import Now
@@ -60,6 +61,8 @@ _MARKUP = re.compile(
 )
 _BLOCK_START = re.compile(r"^(?=[ \t+=-]|\d+[.)]|\[.*\]:)", re.MULTILINE)  # a list, heading, code block or reference
 _DOT_IN_HOST = re.compile(r"(?<=\w)[.\u3002\uff0e\uff61](?=[^\W\d]{2}|\d{1,3}\.\d{1,3}\.\d)")
+# Apprise calls the key of an incident `dedup`, except for these services.
+_KEY_OPTIONS = {"jira": "alias", "opsgenie": "alias", "splunk": "entity_id", "victorops": "entity_id"}
 _WEBHOOK_URL = re.compile(r"(?:json|xml|form)s?://", re.IGNORECASE)
 
 
@@ -69,11 +72,17 @@ class AlertNotSent(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class Notification:
-    """Plain text that has already been masked, and a link to the dashboard. Only `link` is trusted."""
+    """Plain text that has already been masked, and a link to the dashboard. Only `link` is trusted.
+
+    Attributes:
+        key: The incident on a pager. A success resolves it, and any other notification opens it.
+    """
 
     title: str
     body: str
     link: str = ""
+    key: str = ""
+    needs_person: bool = True
     is_success: bool = False
 
 
@@ -89,12 +98,32 @@ def neutralize(text: str, *, keep_dots: bool = False) -> str:
 
 def is_valid_url(url: str) -> bool:
     """Return True if Apprise has a service for the URL and accepts its parts. Nothing is sent."""
+    return _load_service(url) is not None
+
+
+def is_pager(channel: str) -> bool:
+    """Return True if a channel's service has incidents of its own, which are opened and resolved by a key."""
+    url = conf().alert_channels.get(channel)
+    return url is not None and bool(_get_key_option(url))
+
+
+@cache
+def _get_key_option(url: str) -> str:
+    """Return the option of an Apprise URL that takes the key of an incident, or "" if its service has none."""
+    service = _load_service(url)
+    if service is not None and "dedup" in service.template_args:
+        return "dedup"
+    return _KEY_OPTIONS.get(url.partition("://")[0].lower(), "")
+
+
+def _load_service(url: str) -> Any:
     from apprise import Apprise  # An optional dependency, and slow to import.
 
     logger = logging.getLogger("apprise")
     was_disabled, logger.disabled = logger.disabled, True  # Apprise logs parts of a URL that it rejects.
     try:
-        return bool(Apprise().add(url))
+        client = Apprise()
+        return client[0] if client.add(url) else None
     finally:
         logger.disabled = was_disabled
 
@@ -109,7 +138,7 @@ def enqueue(channel: str, notification: Notification) -> None:
 
 
 def send(channel: str, notification: Notification) -> None:
-    """Send a notification now, waiting at most TIMEOUT_SECONDS. Older versions of Apprise limit each socket call.
+    """Send a notification now, waiting at most TIMEOUT_SECONDS.
 
     Raises:
         AlertNotSent: The channel is unknown or invalid, or its service did not confirm the notification.
@@ -119,17 +148,23 @@ def send(channel: str, notification: Notification) -> None:
     url = conf().alert_channels.get(channel)
     if url is None:
         raise AlertNotSent(f"The channel {channel!r} is not in ALERT_CHANNELS.")
+    keep_dots = bool(_WEBHOOK_URL.match(url))  # A program may look for a message type in the text.
+    parts = [neutralize(notification.body, keep_dots=keep_dots), notification.link]
+    level = NotifyType.FAILURE if notification.needs_person else NotifyType.INFO
+    if key_option := _get_key_option(url):
+        options = {key_option: notification.key or "deadletters", "action": "map", "overflow": "truncate"}
+        url += ("&" if "?" in url else "?") + urlencode(options)
+        level = NotifyType.FAILURE
+        parts.reverse()  # Some pagers cut the text short.
     client = Apprise()
     if not client.add(url):
         raise AlertNotSent(f"The URL of the channel {channel!r} is not a valid Apprise URL.")
-    options: dict[str, Any] = {"timeout": TIMEOUT_SECONDS} if "timeout" in signature(client.notify).parameters else {}
-    keep_dots = bool(_WEBHOOK_URL.match(url))  # A program may look for a message type in the text.
     result = client.notify(
         title=neutralize(notification.title, keep_dots=keep_dots),
-        body=f"{neutralize(notification.body, keep_dots=keep_dots)}\n{notification.link}".strip(),
+        body="\n".join(parts).strip(),
         body_format=NotifyFormat.TEXT,
-        notify_type=NotifyType.SUCCESS if notification.is_success else NotifyType.FAILURE,
-        **options,
+        notify_type=NotifyType.SUCCESS if notification.is_success else level,
+        timeout=TIMEOUT_SECONDS,
     )
     if not result:
         raise AlertNotSent(f"The channel {channel!r} did not accept the notification. The log has the details.")
@@ -155,5 +190,5 @@ class AlertTransport:
                 raise
             # Apprise does not say whether the channel is down or rejects this text. A rejected text must not block the
             # later notifications. If the channel is down, this call raises too, and the notification is retried.
-            send(channel, replace(notification, title="Alert from Deadletters", body=""))
+            send(channel, replace(notification, title="Check Deadletters", body=""))
             raise Unpublishable(f"The channel {channel!r} accepted only the link of the notification.") from error

@@ -1,11 +1,11 @@
 """The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new.
 
 A rule that has a source considers only the letters, runs and workers of that source. One that has a message type
-considers only the letters of such types, whichever groups and runs they are in. For episodes, see `episodes.py`.
+considers only the letters of such types, whichever groups and runs they are in. For incidents, see `incidents/`.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import urlencode
@@ -28,6 +28,7 @@ from django.db.models import (
 from django.db.models.functions import Coalesce
 from django.urls import reverse
 
+from deadletters.alerts.findings import Finding
 from deadletters.conf import conf
 from deadletters.connectors.celery.reception import get_heard_until
 from deadletters.connectors.celery.workers import WorkerSummary, has_workers, summarize_workers
@@ -42,7 +43,6 @@ from deadletters.models import (
     FailureGroup,
     GroupCount,
     GroupFingerprint,
-    GroupState,
     Reception,
     RecoveryItem,
     RecoveryRun,
@@ -61,74 +61,20 @@ from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.groups.queries.waits import count_waits
 from deadletters.triage.letters.descriptions import refresh
 from deadletters.triage.letters.queries.sources import get_filter_value
-from queues.core.sources import BROKER, SOURCES
+from queues.core.sources import BROKER, OUTBOX, SOURCES
 from queues.masking.text import mask_text
 from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
 MAX_NAMES = 3
-MAX_CHANGES = 10_000
-"""The number of a source's new or regressed groups that are compared with a rule's other settings."""
 EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
 SETUP_TIME = timedelta(hours=1)
 """The least time that a new source gets to connect its first worker."""
+_IS_NOTIFICATION = Q(source_table=OUTBOX, message_type=ALERT_MESSAGE_TYPE)
 _HAS_DEPLOYED = Func(
     "source_table", "muted_until_generation", function="deadletters_has_deployed", output_field=BooleanField()
 )
-
-
-@dataclass(frozen=True, kw_only=True)
-class Finding:
-    """A match of a rule. `key` identifies it from one check to the next, and `path` is its page in the dashboard.
-
-    Attributes:
-        topic: Many findings of one topic are sent as a summary. The default is the rule's condition.
-        counts: Numbers of letters by outcome, which a summary adds up.
-        group, started_at: The group that the finding is about and, if it says that failures have begun, when.
-    """
-
-    key: str
-    summary: str
-    detail: str = ""
-    path: str
-    sources: Sequence[str] = ()
-    topic: str = ""
-    counts: Mapping[str, int] = field(default_factory=dict)
-    is_success: bool = False
-    group: FailureGroup | None = None
-    started_at: datetime | None = None
-
-
-def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    """A group is new when the rule's source or type first fails in it, even if others already have."""
-    since = _get_window_start(rule, now)
-    if rule.source:
-        is_new = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).new)
-    else:
-        is_new = Q(state=GroupState.NEW, state_at__gte=since)
-    is_candidate = is_new | Q(last_seen_at__gte=since) if rule.message_type else is_new
-    for group, types in _list_types(rule, _get_groups(rule, now).filter(is_candidate).annotate(is_new=is_new)):
-        first_seen_at = min(each.first_seen_at for each in types)
-        if group.upgraded_at:  # A part of an upgraded group is not new, unless to a source or type.
-            is_newcomer = (rule.source and group.is_new) or not group.message_type.startswith(rule.message_type)
-            is_first = is_newcomer and first_seen_at >= max(since, group.upgraded_at)
-        else:
-            is_first = group.is_new or first_seen_at >= since
-        if is_first:
-            yield replace(_describe_types(rule, group, types, "New error"), started_at=group.first_seen_at)
-
-
-def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    since = _get_window_start(rule, now)
-    if rule.source:
-        has_regressed = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).regressed)
-    else:
-        has_regressed = Q(state=GroupState.REGRESSED, state_at__gte=since)
-    for group, types in _list_types(rule, _get_groups(rule, now).filter(has_regressed)):
-        if failing := _keep_failing(group, types, group.regressed_after or group.state_at):
-            finding = _describe_types(rule, group, failing, "Regression")
-            yield replace(finding, key=f"{group.pk}:{group.state_at.timestamp()}", started_at=group.state_at)
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -146,7 +92,7 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     totals = GroupFingerprint.objects.filter(group__in=groups).values("group").alias(total=Sum(count))
     spiking = groups.filter(pk__in=totals.filter(total__gte=rule.threshold))
     for group, types in _list_types(rule, spiking):
-        if failing := _keep_failing(group, types, since):
+        if failing := keep_failing(group, types, since):
             yield _describe_types(rule, group, failing, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
 
 
@@ -199,16 +145,17 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
     label = f"Held, and older than {rule.minutes:,} min"
     for group in groups:
         for wait in waits[group.pk]:
-            if wait.needs_person and wait.decision in HOLD_REASONS and matches_type(rule, wait.message_type):
-                finding = describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
-                yield replace(finding, detail=f"{wait.sentence}\n{finding.detail}")
+            is_held_for_person = wait.needs_person and wait.decision in HOLD_REASONS
+            if is_held_for_person and _is_covered(rule, wait.source, wait.message_type):
+                finding = _describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
+                yield replace(finding, waits={mask_text(wait.message_type): wait.sentence})
                 break
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     """A run that has paused itself counts too, because it sends nothing more without a person."""
     has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
-    alert_letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), message_type=ALERT_MESSAGE_TYPE)
+    alert_letters = DeadLetter.objects.filter(_IS_NOTIFICATION, pk=OuterRef("dead_letter_id"))
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))
     runs = (
         sources.get_runs(rule.source or None)
@@ -216,9 +163,8 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .exclude(stop_reason=StopReason.BY_USER)
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
-    if get_episode_rules(rule).exists():  # The policy takes these letters up again, or the episode reports them.
-        reasons = [StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES, StopReason.NO_MATCHES]
-        runs = runs.exclude(kind=RunKind.SCHEDULE, stop_reason__in=reasons)
+    # A policy takes the letters of its own run up again, or their incident reports them.
+    runs = runs.exclude(kind=RunKind.SCHEDULE, stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
         letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
         names = letters.values_list("message_type", flat=True)[:1]
@@ -226,7 +172,7 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             continue
         yield Finding(
             key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
-            summary="A recovery run has paused" if run.pause_reason else "A recovery run has stopped",
+            summary="A run has paused" if run.pause_reason else "A run has stopped",
             detail=run.pause_message or run.stop_message,
             path=run.get_absolute_url(),
             sources=run.sources or (),
@@ -315,8 +261,6 @@ def _find_unheard_sources(rule: AlertRule) -> Iterator[Finding]:
 
 
 CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
-    AlertKind.NEW_GROUP: find_new_groups,
-    AlertKind.REGRESSION: find_regressions,
     AlertKind.SPIKE: find_spikes,
     AlertKind.OLD_LETTER: find_old_letters,
     AlertKind.RUN_STOPPED: find_stopped_runs,
@@ -348,12 +292,6 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
     return max(rule.created_at, now - EVENT_WINDOW)
 
 
-def get_episode_rules(rule: AlertRule) -> QuerySet[AlertRule]:
-    """Return the rules that announce the episodes of the same letters to the same channel."""
-    rules = AlertRule.objects.filter(kind=AlertKind.EPISODE, is_enabled=True)
-    return rules.filter(channel=rule.channel, source=rule.source, message_type=rule.message_type)
-
-
 def get_settled_groups() -> QuerySet[FailureGroup]:
     """Return the groups whose title and inherited triage are known."""
     groups = FailureGroup.objects.exclude(title="")
@@ -371,8 +309,13 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
 
 
 def matches_type(rule: AlertRule, name: str) -> bool:
-    # Failed notifications would cause a loop, and a rule must not find out how a masked type continues.
-    return name != ALERT_MESSAGE_TYPE and mask_text(name).startswith(rule.message_type)
+    """Compare the masked name, because a rule must not find out how a masked type continues."""
+    return mask_text(name).startswith(rule.message_type)
+
+
+def _is_covered(rule: AlertRule, source: str, name: str) -> bool:
+    """Failed notifications would cause a loop. Any sender can choose their type, but not their source."""
+    return (source, name) != (OUTBOX, ALERT_MESSAGE_TYPE) and matches_type(rule, name)
 
 
 def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[tuple[Any, list[GroupType]]]:
@@ -380,31 +323,34 @@ def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[t
     groups = list(matching[:MAX_FINDINGS])
     types = group_types.list_types([group.pk for group in groups], prefix=rule.message_type, source=rule.source)
     for group in groups:
-        if matching_types := [each for each in types[group.pk] if matches_type(rule, each.name)]:
+        if matching_types := [each for each in types[group.pk] if _is_covered(rule, each.source, each.name)]:
             yield group, matching_types
 
 
-def _keep_failing(group: FailureGroup, types: Sequence[GroupType], since: datetime) -> list[GroupType]:
+def keep_failing(group: FailureGroup, types: Sequence[GroupType], since: datetime) -> list[GroupType]:
     """Return the types that have failed since a time. Failures from before an upgrade are not reported again."""
     return [each for each in types if each.last_seen_at >= max(since, group.upgraded_at or since)]
 
 
 def _describe_types(rule: AlertRule, group: FailureGroup, types: Sequence[GroupType], label: str) -> Finding:
-    return describe_group(rule, group, label, names=[t.name for t in types], source_tables=[t.source for t in types])
+    return _describe_group(rule, group, label, names=[t.name for t in types], source_tables=[t.source for t in types])
 
 
-def describe_group(
+def _describe_group(
     rule: AlertRule, group: FailureGroup, label: str, *, names: Sequence[str], source_tables: Sequence[str]
 ) -> Finding:
-    """Return a finding about a group's letters of these types. Erasure looks for the title between ": " and " in "."""
-    refresh(group)  # Unlike a page, a notification cannot be reloaded once the group has been indexed.
-    names = list(dict.fromkeys(names))
-    listed = ", ".join(map(mask_text, names[:MAX_NAMES])) + (" and other types" if names[MAX_NAMES:] else "")
     return Finding(
         key=str(group.pk),
-        summary=f"{label}: {group.title.removesuffix('.')} in {listed}",
-        detail=group.sample_message,
+        summary=f"{label}: {name_error(group, names)}",
+        sample=group.sample_message,
         path=add_source(group.get_absolute_url(), rule),
         sources=sorted(set(source_tables)),
-        group=group,
     )
+
+
+def name_error(group: FailureGroup, tasks: Sequence[str]) -> str:
+    """Return "TITLE in TASKS", masked. Put it after ": ", because erasure looks for a title between that and " in "."""
+    refresh(group)  # Unlike a page, a notification cannot be reloaded once the group has been indexed.
+    tasks = list(dict.fromkeys(tasks))
+    listed = ", ".join(map(mask_text, tasks[:MAX_NAMES])) + (" and other tasks" if tasks[MAX_NAMES:] else "")
+    return f"{(group.title or 'An error').removesuffix('.')} in {listed}"

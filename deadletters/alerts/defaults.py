@@ -9,13 +9,7 @@ from deadletters.models import AlertKind, AlertRule
 from queues.db import fetch_value
 
 DEFAULT_CHANNEL = "default"
-DEFAULT_ALERTS = (
-    AlertKind.EPISODE,
-    AlertKind.NEW_GROUP,
-    AlertKind.REGRESSION,
-    AlertKind.RUN_STOPPED,
-    AlertKind.CONNECTOR_SILENT,
-)
+DEFAULT_ALERTS = (AlertKind.INCIDENT, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR_SILENT)
 
 
 def create_default_alert_rules() -> None:

@@ -24,7 +24,7 @@ SELECT c.channel, failure.*
          WHERE stream_id = c.stream_id AND processed_at IS NULL AND error IS NOT NULL LIMIT 1)
        UNION ALL
        (SELECT l.first_dead_lettered_at, NULL, l.dead_letter_id
-          FROM (SELECT * FROM wh_dead_letters WHERE left(message_type, {TYPE_PREFIX}) = %(type)s
+          FROM (SELECT * FROM wh_dead_letters WHERE left(message_type, {TYPE_PREFIX}) = %(type)s AND origin IS NULL
                  ORDER BY dead_lettered_at DESC LIMIT {MAX_LETTERS}) l
          WHERE l.destination = %(prefix)s || c.channel AND l.recovery_status IN ({OPEN}, {RECOVERING}, {HELD})
            AND NOT EXISTS (SELECT FROM deadletters_alert_rules r

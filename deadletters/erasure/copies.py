@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
-from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, TextField, Value
+from django.db.models import Exists, F, Func, JSONField, OuterRef, Q, QuerySet, TextField, Value
 from django.db.models.functions import Cast
 
 from deadletters.base import wakeups
@@ -48,7 +48,7 @@ from queues.db import fetch_all
 from queues.models import DeliveryLogEntry, OutboxMessage
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")
-ERASED_ALERT = {"title": "Alert from Deadletters", "body": "The text was erased. See the dashboard."}
+ERASED_ALERT = {"title": "Check Deadletters", "body": "The text of this notification was erased.", "link": ""}
 ERASED_SCOPE = {"erased": True}
 """Not a valid scope, so it selects nothing. A filter without its subject would select other letters."""
 
@@ -264,8 +264,9 @@ def _is_group_held(field: str) -> Exists:
 
 
 def _erase_alerts(alerts: QuerySet[OutboxMessage]) -> int:
-    """Replace the text of notifications. They are still sent, because the alert is still true."""
-    return alerts.update(event_data=ERASED_ALERT, envelope_raw=None, envelope_bytes=len(json.dumps(ERASED_ALERT)))
+    """Replace the text of notifications. They are still true, so they are sent, with their key for a pager."""
+    event_data = Func("event_data", Value(ERASED_ALERT, JSONField()), template="%(expressions)s", arg_joiner=" || ")
+    return alerts.update(event_data=event_data, envelope_raw=None, envelope_bytes=len(json.dumps(ERASED_ALERT)))
 
 
 def _erase_responses(responses: Sequence[IdempotencyKey]) -> int:

@@ -1,7 +1,7 @@
 """The tables of letters, groups, recoveries, sources and alerts, and their choices. Start with `letters`."""
 
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
-from deadletters.models.alerts import Alert, AlertKind, AlertRule
+from deadletters.models.alerts import Alert, AlertKind, AlertRule, Incident, IncidentLetter, IncidentScope
 from deadletters.models.api import IdempotencyKey, TokenName
 from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
 from deadletters.models.decisions import Decision, DecisionKind
@@ -71,6 +71,9 @@ __all__ = [
     "HoldReason",
     "HourlyTotal",
     "IdempotencyKey",
+    "Incident",
+    "IncidentLetter",
+    "IncidentScope",
     "IndexVersion",
     "ItemState",
     "LegalHold",

@@ -48,7 +48,6 @@ class FailureGroup(models.Model):
         held_sources, muted_sources, fixed_sources: If a user with limited permissions held, muted or marked the group
             as fixed, the sources whose letters that decision covers. NULL for every source.
         held_with: The groups whose holds this group shares, unless it has its own. See `groups.shared_holds`.
-        changed_at: When the roll-up last counted a change to the group's letters, or the group was regrouped.
         regressed_after: The failures after this time belong to the latest regression.
         upgraded_at: When the rules of grouping changed, if this group, or one that it is a part of, existed then.
         inherited_runs: The build retries of the groups from which refingerprinting has moved letters here.
@@ -87,7 +86,6 @@ class FailureGroup(models.Model):
     muted_sources = ArrayField(models.TextField(), null=True, editable=False)
     fixed_sources = ArrayField(models.TextField(), null=True, editable=False)
     held_with = ArrayField(models.UUIDField(), default=list, db_default=[], editable=False)
-    changed_at = models.DateTimeField(null=True, editable=False)
     regressed_after = models.DateTimeField(null=True, editable=False)
     upgraded_at = models.DateTimeField(null=True, editable=False)
     inherited_runs = ArrayField(models.UUIDField(), default=list, db_default=[], editable=False)

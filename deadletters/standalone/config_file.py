@@ -15,7 +15,8 @@ KEYS = {
     "links",
     "subject_links",
     "observation_seconds",
-    "episode_quiet_seconds",
+    "incident_quiet_seconds",
+    "episode_quiet_seconds",  # Its name in 0.3.0.
     "sign_in",
 }
 MAX_IDLE_MINUTES = 365 * 24 * 60

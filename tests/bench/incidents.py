@@ -87,7 +87,7 @@ def busy_alert(bench: Bench, *worker_options: str) -> None:
         def is_notified(error: str) -> bool:
             return any(error in notification["title"] + notification["message"] for notification in received)
 
-        AlertRule.objects.create(name="New errors", kind=AlertKind.NEW_GROUP, channel="bench")
+        AlertRule.objects.create(name="New errors", kind=AlertKind.INCIDENT, scope="new", channel="bench")
         occupy_processes(workers, ["bench.time_out", "bench.hang"] * 20)
         delays = []
         for error in ("KeyError", "PermissionError"):

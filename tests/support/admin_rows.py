@@ -78,7 +78,7 @@ def create_admin_rows() -> dict[type[Model], Any]:
         FailureGroup: group.pk,
         LegalHold: LegalHold.objects.create(dead_letter_id=letter.pk, reason="the auditors", placed_by="lea").pk,
         RecoveryPolicy: RecoveryPolicy.objects.first().pk,
-        AlertRule: AlertRule.objects.create(name="On call", kind="new_group", channel="chat").pk,
+        AlertRule: AlertRule.objects.create(name="On call", kind="incident", channel="chat").pk,
         SubjectRule: SubjectRule.objects.create(subject_type="order", expression="body.order_id").pk,
         SourceLimit: SourceLimit.objects.create(auth_group_id=0, sources=["<script>alert(1)"]).pk,
         **_create_queue_rows(),

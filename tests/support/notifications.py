@@ -1,16 +1,23 @@
 """Local servers that receive notifications."""
 
 import json
+import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from email import message_from_bytes, policy
 from email.message import EmailMessage
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
+import pytest
 from aiosmtpd.controller import Controller
+from requests.adapters import HTTPAdapter
 
+from deadletters.alerts.channels import Notification
+from deadletters.alerts.services import check_rules
+from deadletters.triage.groups.refingerprint import update_groups
+from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 
 
@@ -59,3 +66,50 @@ def receive_mail(port: int | None = None) -> Iterator[tuple[str, list[EmailMessa
         yield f"mailto://127.0.0.1:{controller.port}?from=alerts@shop.example&to=ops@shop.example", received
     finally:
         controller.stop()
+
+
+@contextmanager
+def intercept_services(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[dict[str, Any]]]:
+    """Send Apprise's requests to a local server instead of their service, and yield their JSON bodies."""
+    send = HTTPAdapter.send
+    with receive_webhooks() as (local_url, received):
+
+        def send_to_local_server(adapter: HTTPAdapter, request: Any, **options: Any) -> Any:
+            request.url = local_url.replace("json:", "http:")
+            return send(adapter, request, **options | {"proxies": {}})
+
+        monkeypatch.setattr(HTTPAdapter, "send", send_to_local_server)
+        yield received
+
+
+@contextmanager
+def mock_pager(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], list[dict[str, Any]]]]:
+    """Yield a function that checks the rules, drains the outbox, and returns what the services have received."""
+    with intercept_services(monkeypatch) as received:
+
+        def take_events() -> list[dict[str, Any]]:
+            received.clear()
+            update_groups()
+            assert not check_rules()[1]
+            drain("wh_outbox")
+            return list(received)
+
+        yield take_events
+
+
+def check_alerts() -> list[Notification]:
+    """Group the new letters, check the rules, and return the notifications instead of sending them."""
+    update_groups()
+    notifications: list[Notification] = []
+    _, failed = check_rules(lambda _channel, notification: notifications.append(notification))
+    assert not failed
+    return notifications
+
+
+def get_gist(title: str, body: str) -> tuple[str, str]:
+    """Return the tasks for which a notification about an incident asks for action, or "", and what has happened."""
+    action = re.match(r"No action needed\. |Action needed for (.+?)(?:\. |$)", title)
+    event = re.search(r"(?:Incident|Earlier incident)[\w ()]*(?=:)|\d+ incidents [\w ]+", f"{title}\n{body}")
+    assert action, title
+    assert event, body
+    return action[1] or "", event[0]

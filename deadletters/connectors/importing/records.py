@@ -29,7 +29,6 @@ from deadletters.common.failures.warnings import (
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Refusal, Retry, Success
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues.core.outcomes import FailureReason
 
 MAX_WARNINGS = 20
@@ -162,8 +161,6 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
     """
     if "type" not in values or sum(["body" in values, "body_base64" in values, payload is not None]) != 1:
         raise ValueError('"type" and exactly one of "payload", "body" and "body_base64" are required')
-    if values["type"] == ALERT_MESSAGE_TYPE:  # Alert rules ignore this type.
-        raise ValueError(f'the type "{ALERT_MESSAGE_TYPE}" is reserved')
     if not all(isinstance(item, dict) and item.keys() >= {"type", "id"} for item in values.get("subjects", [])):
         raise ValueError('each subject must be an object with "type" and "id"')
     if payload is None:

@@ -19,6 +19,7 @@ from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.lifecycle import rules
 from deadletters.models import Decision, Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL
 from deadletters.models.recovery import DEFAULT_FIRST_DELAY_SECONDS, DEFAULT_LIMIT, TRIED_POSITION
 from deadletters.models.sources import WORKER_TIMEOUT
@@ -58,6 +59,7 @@ FILES = [
     "recovery/withdraw.sql",
     "triage/triage.sql",
     "arrival/events.sql",
+    "arrival/incidents.sql",
     "triage/edits.sql",
     "triage/purge.sql",
     "triage/archive.sql",
@@ -85,6 +87,7 @@ CONSTANTS = {
     **name_constants(RecoveryStatus, Disposition),
     "wait_key": WAIT_KEY_SQL,
     "erased": ERASED,
+    "alert_type": _render_values([ALERT_MESSAGE_TYPE]),
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
     "worker_timeout": f"interval '{WORKER_TIMEOUT.total_seconds():g} seconds'",

@@ -66,7 +66,7 @@ def copy_alerts(previous: FailureGroup, target: FailureGroup) -> None:
     """Keep `target`, which gets letters from `previous`, from repeating what was announced about them."""
     alerts = list(Alert.objects.filter(key__contains=str(previous.pk)))
     for alert in alerts:
-        alert.pk, alert.key, alert.letters = None, alert.key.replace(str(previous.pk), str(target.pk)), None
+        alert.pk, alert.key = None, alert.key.replace(str(previous.pk), str(target.pk))
     Alert.objects.bulk_create(alerts, ignore_conflicts=True)
 
 
@@ -85,6 +85,5 @@ def save_regrouped(group: FailureGroup) -> None:
         total=Sum("n", default=0), open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0)
     )
     group.letters, group.open_letters = counts["total"], counts["open"]
-    group.changed_at = database_now()
     group.row_version += 1
     group.save()

@@ -131,7 +131,7 @@ class Workload:
 
     def expect_alert(self) -> Conditions:
         """Add a rule that the next check finds to be met, and return a condition: its notification has arrived."""
-        rule = {"name": uuid4().hex, "kind": AlertKind.NEW_GROUP, "channel": "webhook", "source": SOURCE}
+        rule = {"name": uuid4().hex, "kind": AlertKind.INCIDENT, "scope": "new", "channel": "webhook", "source": SOURCE}
         AlertRule.objects.create(**rule, created_at=self.started_at)
         return {"alerts": lambda: any(rule["name"] in text for text in Webhook.notifications)}
 

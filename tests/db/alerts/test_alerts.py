@@ -13,7 +13,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER, check_rules
+from deadletters.alerts.services import REARM_AFTER, check_rules
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.remote.services import remove_source
@@ -24,6 +24,7 @@ from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
+    IncidentScope,
     OperatorAction,
     RemoteSource,
     RunState,
@@ -94,8 +95,8 @@ def test_new_group_reaches_a_webhook_and_a_mail_server_once(settings, webhooks, 
     with receive_mail() as (url, mails):
         channels = {**settings.DEADLETTERS["ALERT_CHANNELS"], "mail": url}
         settings.DEADLETTERS = {"BASE_URL": BASE_URL, "ALERT_CHANNELS": channels}
-        create_rule(AlertKind.NEW_GROUP)
-        create_rule(AlertKind.NEW_GROUP, "mail")
+        create_rule(AlertKind.INCIDENT)
+        create_rule(AlertKind.INCIDENT, "mail")
         for _ in range(2):
             group = fail("LoginError: rejected password=hunter2hunter2", count // 2)
             check()
@@ -110,7 +111,9 @@ def test_new_group_reaches_a_webhook_and_a_mail_server_once(settings, webhooks, 
 def test_groups_from_before_the_rule_are_not_new(webhooks, fail):
     fail()
     FailureGroup.objects.update(state_at=timezone.now() - timedelta(hours=2))
-    create_rule(AlertKind.NEW_GROUP)
+    FailureGroup.objects.update(first_seen_at=F("state_at"))
+    create_rule(AlertKind.INCIDENT, scope=IncidentScope.NEW)
+    fail()
 
     check()
 
@@ -118,8 +121,8 @@ def test_groups_from_before_the_rule_are_not_new(webhooks, fail):
 
 
 def test_disabled_rules_and_other_types_are_ignored(webhooks, fail):
-    create_rule(AlertKind.NEW_GROUP, is_enabled=False)
-    create_rule(AlertKind.NEW_GROUP, message_type="billing.")
+    create_rule(AlertKind.INCIDENT, is_enabled=False)
+    create_rule(AlertKind.INCIDENT, message_type="billing.")
     fail("KeyError: shop")
     fail("ValueError: billing", message_type="billing.Charge")
 
@@ -128,20 +131,11 @@ def test_disabled_rules_and_other_types_are_ignored(webhooks, fail):
     assert ["billing.Charge" in webhook["title"] for webhook in webhooks] == [True]
 
 
-def test_many_new_groups_make_one_summary(webhooks, fail):
-    create_rule(AlertKind.NEW_GROUP)
-    for letter in "ABCDEFGH"[: MAX_SEPARATE + 1]:
-        fail(f"{letter}Error: failed")
-
-    check()
-
-    assert (len(webhooks), Alert.objects.count()) == (1, MAX_SEPARATE + 1)
-
-
 def test_each_regression_notifies(webhooks, fail):
-    create_rule(AlertKind.REGRESSION)
+    create_rule(AlertKind.INCIDENT, scope=IncidentScope.NEW)
     fail()
-    for expected in (1, 2):
+    check()
+    for expected in (2, 3):
         FailureGroup.objects.update(state="resolved", state_at=F("last_seen_at"))
         fail()
         check()
@@ -255,7 +249,8 @@ def test_only_runs_that_stopped_by_themselves_notify(webhooks):
     stopped = {"state": RunState.STOPPED, "finished_at": timezone.now()}
     run = create_run([create_letter()], stop_reason="canary_failed", **stopped)
     create_run([create_letter()], stop_reason="by_user", **stopped)
-    create_run([create_letter(message_type=ALERT_MESSAGE_TYPE)], stop_reason="canary_failed", **stopped)
+    notification = create_letter(source_table="wh_outbox", message_type=ALERT_MESSAGE_TYPE)
+    create_run([notification], stop_reason="canary_failed", **stopped)
 
     check()
 
@@ -277,7 +272,7 @@ def test_command_reports_silent_workers_without_a_worker(webhooks):
 
 
 def test_command_retries_a_notification_that_failed(webhooks, fail):
-    create_rule(AlertKind.NEW_GROUP, "broken")
+    create_rule(AlertKind.INCIDENT, "broken")
     fail()
     with pytest.raises(SystemExit):
         call_command("dead_letters", "check-alerts", stdout=StringIO())
@@ -329,8 +324,7 @@ def test_connector_that_does_not_poll_is_never_silent(settings, webhooks):
 
 def test_failed_notification_is_dead_lettered_and_never_reported(webhooks, fail, configure):
     configure(MAX_ATTEMPTS_OVERRIDE=1)
-    create_rule(AlertKind.NEW_GROUP, "broken")
-    create_rule(AlertKind.EPISODE, "broken")
+    create_rule(AlertKind.INCIDENT, "broken")
     fail()
     check()
     rollup.roll_up()
@@ -364,7 +358,7 @@ def test_operators_cannot_edit_rules(client):
 
 
 @pytest.mark.parametrize(
-    ("kind", "required"), [("new_group", set()), ("old_letter", {"minutes"}), ("spike", {"minutes", "threshold"})]
+    ("kind", "required"), [("incident", set()), ("old_letter", {"minutes"}), ("spike", {"minutes", "threshold"})]
 )
 def test_admin_requires_only_the_numbers_that_the_condition_uses(admin_client, kind, required):
     data = {"name": "On call", "kind": kind, "channel": "hook", "minutes": "", "threshold": ""}
@@ -394,10 +388,10 @@ def fail_in(source, count=1, error="shop.Timeout: slow", age=timedelta(0), roll_
 
 
 def check_sources(webhooks):
-    """Check the rules, and return the sources that the new notifications name in their titles."""
+    """Check the rules, and return the sources that the new notifications name."""
     webhooks.clear()
     check()
-    return sorted(webhook["title"].split()[0].strip("[]") for webhook in webhooks)
+    return sorted(webhook["message"].partition("Source: ")[2].split()[0] for webhook in webhooks)
 
 
 def create_source_rules(kind, **fields):
@@ -406,7 +400,7 @@ def create_source_rules(kind, **fields):
 
 
 def test_group_is_new_to_each_source_when_that_source_first_fails_in_it(webhooks):
-    create_source_rules(AlertKind.NEW_GROUP)
+    create_source_rules(AlertKind.INCIDENT, scope=IncidentScope.NEW)
     fail_in("shipping")
     assert check_sources(webhooks) == ["shipping"]
     FailureGroup.objects.update(state="ongoing")
@@ -419,9 +413,10 @@ def test_group_is_new_to_each_source_when_that_source_first_fails_in_it(webhooks
 
 
 def test_regression_is_reported_to_each_source_that_fails_again(webhooks):
-    create_source_rules(AlertKind.REGRESSION)
+    create_source_rules(AlertKind.INCIDENT, scope=IncidentScope.NEW)
     for source in ("billing", "shipping", "mail"):
         fail_in(source, age=timedelta(minutes=9))
+    check()
     FailureGroup.objects.update(state="resolved", state_at=timezone.now() - timedelta(minutes=8))
 
     fail_in("billing", age=timedelta(minutes=7), roll_up=False)
@@ -448,7 +443,7 @@ def test_only_the_letters_of_the_rules_source_count(webhooks, kind):
 
 
 def test_rule_without_a_source_names_the_sources_of_the_group(webhooks):
-    create_rule(AlertKind.NEW_GROUP)
+    create_rule(AlertKind.INCIDENT)
     fail_in("billing")
     fail_in("shipping")
     check()
@@ -477,10 +472,10 @@ def test_silence_is_reported_only_to_its_source(webhooks, kind):
 @pytest.mark.parametrize(
     ("kind", "source", "is_saved"),
     [
-        (AlertKind.NEW_GROUP, "billing", True),
+        (AlertKind.INCIDENT, "billing", True),
         (AlertKind.WORKER_SILENT, "wh_inbox", True),
         (AlertKind.CONNECTOR_SILENT, "wh_inbox", False),
-        (AlertKind.NEW_GROUP, "biling", False),
+        (AlertKind.INCIDENT, "biling", False),
     ],
 )
 def test_admin_accepts_only_a_source_that_the_condition_can_match(admin_client, kind, source, is_saved):

@@ -26,7 +26,7 @@ def migrate(settings):
 
 def test_rules_are_created_once_the_default_channel_exists(migrate):
     assert migrate("chat") == []
-    assert migrate() == migrate() == ["connector_silent", "episode", "new_group", "regression", "run_stopped"]
+    assert migrate() == migrate() == ["connector_silent", "incident", "run_stopped"]
 
 
 def test_a_channel_that_is_added_later_needs_no_migrate(settings):
@@ -35,7 +35,7 @@ def test_a_channel_that_is_added_later_needs_no_migrate(settings):
     tasks.check_alerts()
     tasks.check_alerts()
 
-    assert AlertRule.objects.count() == 5
+    assert AlertRule.objects.count() == 3
 
 
 def test_deleted_rules_do_not_return(migrate):

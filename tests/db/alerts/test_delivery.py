@@ -15,7 +15,7 @@ from queues.models import OutboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.draining import drain
-from tests.support.notifications import receive_webhooks
+from tests.support.notifications import intercept_services, receive_webhooks
 from tests.support.threads import drain_threaded
 from tests.support.workers import TIMEOUT, eventually
 
@@ -45,11 +45,38 @@ def test_notifications_outlast_a_night_and_keep_their_order(settings):
         retry_now()
 
         use_channel(settings, url)
+        notify("More", needs_person=False)
         notify("End", is_success=True)
         drain("wh_outbox")
         retry_now()
 
-    assert [(webhook["title"], webhook["type"]) for webhook in received] == [("Start", "failure"), ("End", "success")]
+    assert [webhook["title"] for webhook in received] == ["Start", "More", "End"]
+    assert [webhook["type"] for webhook in received] == ["failure", "info", "success"]
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    "url",
+    [
+        f"pagerduty://{'a' * 32}@{'b' * 20}?action=trigger&dedup=mine",
+        f"pagertree://int_{'a' * 12}",
+        f"signl4://{'a' * 8}",
+        f"splunk://team@{'a' * 32}",
+    ],
+    ids=lambda url: url.partition(":")[0],
+)
+def test_pager_opens_and_resolves_an_incident_by_its_key(settings, monkeypatch, url):
+    use_channel(settings, url)
+    with intercept_services(monkeypatch) as received:
+        notify("Page", key="incident-7")
+        notify("Over", key="incident-7", is_success=True)
+        drain("wh_outbox")
+
+    page, resolution = received
+    assert "incident-7" in page.values()
+    assert "incident-7" in resolution.values()
+    assert not {"resolve", "resolved", "RECOVERY"} & set(map(str, page.values()))
+    assert {"resolve", "resolved", "RECOVERY"} & set(map(str, resolution.values()))
 
 
 @pytest.mark.django_db

@@ -3,18 +3,19 @@
 from datetime import timedelta
 
 import pytest
-from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.alerts.services import check_rules
+from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import HOLD_REASONS, Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup
+from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup, IncidentScope
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import rollup
+from deadletters.triage.letters.queries.sentences import describe_waits
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, select
+from tests.support.notifications import check_alerts as check
 
 pytestmark = pytest.mark.django_db
 
@@ -23,9 +24,7 @@ TOMORROW = timezone.now() + timedelta(days=1)
 
 @pytest.fixture(autouse=True)
 def rule():
-    return AlertRule.objects.create(
-        kind=AlertKind.NEEDS_PERSON, channel="chat", created_at=timezone.now() - timedelta(days=1)
-    )
+    return AlertRule.objects.create(scope=IncidentScope.NEEDS_PERSON, channel="chat")
 
 
 def hold(reason=Decision.REFUSED):
@@ -35,18 +34,12 @@ def hold(reason=Decision.REFUSED):
     return letter.pk
 
 
-def check():
-    bodies = []
-    _, failed = check_rules(lambda _channel, notification: bodies.append(notification.body))
-    assert not failed
-    return bodies
-
-
 @pytest.mark.parametrize("reason", HOLD_REASONS)
-def test_group_alerts_once_in_each_episode(reason):
+def test_held_letter_is_announced_with_its_reason(reason):
     first = hold(reason)
-    (body,) = check()
-    assert str(reason.general_sentence) in body
+    (notification,) = check()
+    (sentence,) = describe_waits(list(decide([first], now=timezone.now()).values())).values()
+    assert sentence in notification.title
     second = hold(reason)
     assert check() == []
 
@@ -61,14 +54,11 @@ def test_group_alerts_once_in_each_episode(reason):
     ("model", "values"),
     [
         (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
-        (AlertRule, {"created_at": Now() - timedelta(minutes=1)}),
         (DeadLetter, {"muted_until": TOMORROW}),
         (FailureGroup, {"muted_until": TOMORROW}),
-        (AlertRule, {"source": "billing"}),
-        (AlertRule, {"message_type": "other."}),
     ],
 )
-def test_deliberate_upgraded_muted_and_unrelated_holds_do_not_alert(model, values):
+def test_deliberate_and_muted_holds_do_not_alert(model, values):
     hold()
     model.objects.update(**values)
 

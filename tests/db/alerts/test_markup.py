@@ -7,13 +7,11 @@ from typing import Any
 
 import pytest
 from markdown_it import MarkdownIt
-from requests.adapters import HTTPAdapter
 
 from deadletters.alerts import channels
-from deadletters.alerts.conditions import Finding
-from deadletters.alerts.services import build_notification
+from deadletters.alerts.findings import Finding, build_notification
 from deadletters.models import AlertRule
-from tests.support.notifications import receive_mail, receive_webhooks
+from tests.support.notifications import intercept_services, receive_mail
 
 pytestmark = pytest.mark.django_db  # The first delivery is audited.
 
@@ -57,14 +55,7 @@ def assert_is_inert(text: str) -> None:
 
 @pytest.mark.parametrize("channel", CHANNELS)
 def test_chat_message_is_inert_and_readable(settings, monkeypatch, channel):
-    send = HTTPAdapter.send
-    with receive_webhooks() as (local_url, received):
-
-        def send_to_local_server(adapter, request, **options):
-            request.url = local_url.replace("json:", "http:")
-            return send(adapter, request, **options | {"proxies": {}})
-
-        monkeypatch.setattr(HTTPAdapter, "send", send_to_local_server)
+    with intercept_services(monkeypatch) as received:
         send_attacks(settings, CHANNELS[channel])
 
     assert_is_inert("\n".join(iter_strings(received)))

@@ -112,7 +112,7 @@ def create_purger(sources=None, codenames=("view_deadletter", "purge")):
 def spread_subject(lead, settings, subject_id):
     """Fail messages about a customer, and use every feature that copies something from their letters."""
     settings.DEADLETTERS = {"BASE_URL": "http://localhost", "ALERT_CHANNELS": {"chat": "json://localhost:9"}}
-    AlertRule.objects.create(name=f"Watch customer {subject_id}", kind="new_group", channel="chat")
+    AlertRule.objects.create(name=f"Watch customer {subject_id}", kind="incident", channel="chat")
     mention, subject = f"customer {subject_id}", f"customer:{subject_id}"
 
     @handles("test.Mail")
@@ -132,7 +132,7 @@ def spread_subject(lead, settings, subject_id):
     create_letter(subjects=[("customer", subject_id), ("order", "7")], payload=json.dumps({"name": NAME}))
     other = create_letter(error="KeyError: unrelated")
     tasks.roll_up_counts()
-    AlertRule.objects.create(name="Summary", kind="new_group", channel="chat")
+    AlertRule.objects.create(name="Summary", kind="spike", threshold=1, minutes=525_600, channel="chat")
     check_rules()
     move_manually("wh_outbox", OutboxMessage.objects.filter(event_data__body__icontains=NAME)[0].pk, reason=None,
                   error="The channel is down", blocks_stream=False)  # fmt: skip

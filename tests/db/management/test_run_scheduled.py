@@ -83,7 +83,7 @@ def test_waiting_message_fails_the_command_only_while_nothing_drains(handlers):
 
 
 def test_failed_alert_rule_fails_the_command():
-    AlertRule.objects.create(kind=AlertKind.NEW_GROUP, channel="team")
+    AlertRule.objects.create(kind=AlertKind.SPIKE, channel="team")
     with connection.cursor() as cursor:
         cursor.execute(f"ALTER TABLE {Alert._meta.db_table} RENAME TO missing")
 

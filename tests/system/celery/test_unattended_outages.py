@@ -2,18 +2,19 @@
 
 import socket
 from collections import Counter
+from datetime import timedelta
 
 import pytest
 from django.db.models import F
 
-from deadletters import bootstrap, tasks
+from deadletters import bootstrap
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.models import Alert, AlertRule, DeadLetter, PolicyMode, RecoveryStatus
+from deadletters.models import DeadLetter, Incident, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.upkeep import periodic
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
-from tests.support.notifications import receive_mail, receive_webhooks
+from tests.support.notifications import get_gist, receive_mail, receive_webhooks
 from tests.support.waiting import MINUTE, create_policy, pass_time
 from tests.support.workers import TIMEOUT, eventually
 from tests.system.celery.setups import Setup
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 MAIL_TASK, PAYMENT_TASK = "send_receipt", "charge_card"
 MINUTES_TO_FINISH = 5
+NEW, ENDED = "Incident started (new error)", "Incident ended"
 
 
 def run_periodic_work():
@@ -32,14 +34,6 @@ def run_periodic_work():
         assert not run.result(TIMEOUT)
     drain(OUTBOX)
     return was_idle and not recovering.exists()
-
-
-def pass_minute():
-    """Move the alerts' times too. Otherwise the letters would move out of the period that a rule reads."""
-    pass_time(MINUTE)
-    AlertRule.objects.update(created_at=F("created_at") - MINUTE)
-    names = ("read_until", "started_at", "failed_at", "last_seen_at", "due_at")
-    Alert.objects.update(**{name: F(name) - MINUTE for name in names})
 
 
 class Night:
@@ -74,32 +68,30 @@ class Night:
         with socket.create_server(("127.0.0.1", self.port)) as server:
             server.settimeout(TIMEOUT)
             self.send(MAIL_TASK, name)
-            pass_minute()
+            pass_time(MINUTE)
             run_periodic_work()
             with server.accept()[0], server.accept()[0]:
                 self.wait_for_deliveries("acknowledged")
                 self.deployment.kill_worker()
         self.deployment.restart_worker()
-        # An alert reports a move only for letters that it has counted, and the next canary moves one of these two.
         deaths = DeadLetter.objects.filter(source_reason=SourceReason.WORKER_DIED)
         eventually(lambda: deaths.count() == 2, "both deaths are stored")
-        tasks.roll_up_counts()
-        tasks.check_alerts()
 
     def end_outage(self):
         """Return the recipients of the mails that arrive."""
         with receive_mail(self.port) as (_url, mails):
             for _ in range(MINUTES_TO_FINISH):
-                pass_minute()
+                pass_time(MINUTE)
                 self.settle()
+        Incident.objects.update(last_failed_at=F("last_failed_at") - timedelta(hours=1))
         return sorted(mail["To"].partition("@")[0] for mail in mails)
 
     def take_notifications(self, count):
-        """Return the step and the task that each new notification announces."""
+        """Return the tasks that need a person, and the event, of each new notification."""
         eventually(lambda: run_periodic_work() and len(self.notifications) >= count, "the notifications arrive")
-        titles = [notification["title"] for notification in self.notifications]
+        gists = [get_gist(notification["title"], notification["message"]) for notification in self.notifications]
         self.notifications.clear()
-        return sorted((title.partition(":")[0], title.split()[-1]) for title in titles)
+        return sorted(gists)
 
 
 @pytest.fixture
@@ -110,7 +102,6 @@ def night(deploy, settings, dashboard_url):
             "CONNECTORS": {},
             "BASE_URL": dashboard_url,
             "ALERT_CHANNELS": {"default": url},
-            "EPISODE_QUIET_SECONDS": 1,
         }
         bootstrap.create_default_alert_rules()
         setup = Setup("prefork", reporting="http")
@@ -125,13 +116,13 @@ def test_two_outages_are_announced_and_finished_without_a_person(night):
     night.send(MAIL_TASK, "ada", "ben", "cleo")
     night.send(PAYMENT_TASK, "payer")
     night.settle()
-    assert night.take_notifications(2) == [("New error", MAIL_TASK), ("New error, needs a person", PAYMENT_TASK)]
+    assert night.take_notifications(2) == [("", NEW), (PAYMENT_TASK, NEW)]
     assert night.end_outage() == ["ada", "ben", "cleo"]
-    assert night.take_notifications(1) == [("Finished", MAIL_TASK)]
+    assert night.take_notifications(2) == [("", ENDED), (PAYMENT_TASK, ENDED)]
 
     night.send(MAIL_TASK, "dan", "eva")
     night.settle()
-    assert night.take_notifications(1) == [("Failing", MAIL_TASK)]
+    assert night.take_notifications(1) == [("", "Incident started")]
     night.send(MAIL_TASK, "finn", "gus")
     night.deployment.upgrade(DEADLETTERS_BUILD="2.0")
     night.wait_for_deliveries("acknowledged")
@@ -140,9 +131,9 @@ def test_two_outages_are_announced_and_finished_without_a_person(night):
     night.kill_worker_before_it_sends("hana")
     night.settle()
     # The worker's death is another group, to which the canary's letter has moved.
-    assert night.take_notifications(1) == [("New error", MAIL_TASK)]
+    assert night.take_notifications(1) == [("", NEW)]
     assert night.end_outage() == ["dan", "eva", "finn", "gus", "hana"]
-    assert night.take_notifications(2) == [("Ended", MAIL_TASK), ("Finished", MAIL_TASK)]
+    assert night.take_notifications(2) == [("", ENDED), ("", ENDED)]
 
     night.deployment.stop_worker()
     assert night.deployment.count("charged") == 1

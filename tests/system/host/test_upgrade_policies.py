@@ -1,4 +1,4 @@
-"""The policies, runs and letters of version 0.3.0 are converted, and nothing manual or blocked becomes automatic."""
+"""The policies, rules, runs and letters of 0.3.0 are converted. Nothing manual or blocked becomes automatic."""
 
 import gzip
 import itertools
@@ -35,6 +35,16 @@ POLICIES = {
     "shipping": {"source": "celery", "message_type": "shop.tasks.ship", "cooldown_seconds": 7 * 86_400},
     "terminal": {"message_type": "sync.*", "cause": "terminal"},
 }
+ALERT_RULES = {
+    "chat": ["new_group", "episode", "regression", "needs_person"],
+    "mail": ["regression", "new_group", "worker_silent"],
+    "pager": ["needs_person"],
+}
+ADD_ALERT_RULE = """
+INSERT INTO deadletters_alert_rules
+       (name, kind, channel, source, message_type, minutes, threshold, is_enabled, created_at)
+VALUES (%s, %s, %s, '', '', 10, 100, true, '2020-01-01')
+"""
 
 
 def get_id(name):
@@ -158,6 +168,15 @@ def upgrade(tmp_path_factory, old_database):
             old.add_policy(name, **fields)
         add_runs(old)
         add_letters(old)
+        host.query("DELETE FROM deadletters_alerts")
+        host.query("DELETE FROM deadletters_alert_rules")
+        for channel, kinds in ALERT_RULES.items():
+            for kind in kinds:
+                host.query(ADD_ALERT_RULE, [kind, kind, channel])
+        host.query(
+            "INSERT INTO deadletters_alerts (rule_id, key, last_seen_at)"
+            " SELECT id, kind, now() FROM deadletters_alert_rules"
+        )
 
         output = host.manage("migrate").stdout
         host.evaluate("""
@@ -334,3 +353,27 @@ def test_no_list_of_policies_sends_a_failure_that_it_did_not_send_before(old_dat
             after = list_failures(new, LIST_AUTOMATIC, converted)
 
             assert [FAILURES[number - 1] for number in after - before] == [], json.dumps(policies[len(defaults) :])
+
+
+def test_overlapping_alert_rules_become_one(upgrade):
+    assert upgrade.host.query("SELECT channel, kind, scope FROM deadletters_alert_rules ORDER BY 1, 2") == [
+        ("chat", "incident", "all"),
+        ("mail", "incident", "new"),
+        ("mail", "worker_silent", "all"),
+        ("pager", "incident", "needs_person"),
+    ]
+
+
+def test_upgrade_announces_no_history(upgrade):
+    titles = upgrade.host.evaluate("""
+        from deadletters.alerts.services import check_rules
+        from deadletters.models import AlertRule
+        from deadletters.triage.groups.refingerprint import update_groups
+
+        update_groups()
+        AlertRule.objects.exclude(kind="incident").update(is_enabled=False)
+        result = []
+        assert not check_rules(lambda _channel, notification: result.append(notification.title))[1]
+    """)
+
+    assert titles == []

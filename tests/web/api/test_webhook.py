@@ -95,11 +95,6 @@ def test_report_of_another_type_with_the_same_id_gets_its_own_letter(reporter, w
     assert reporter.post(PATH, {**REPORT, "type": "billing.Other"}).json()["outcome"] == "created"
 
 
-def test_report_cannot_use_the_type_that_alerts_ignore(reporter, webhook):
-    assert reporter.post(PATH, {**REPORT, "type": "deadletters.Alert"}).status_code == 422
-    assert not DeadLetter.objects.exists()
-
-
 def test_second_failure_reopens_the_letter_until_a_receipt_follows(reporter, webhook, redeliver):
     redeliver()
     token = webhook.messages[0]["token"]

@@ -107,7 +107,6 @@ def test_subject_rules_see_the_arguments_of_a_task(worker, settings):
         b'"headers": {"$pairs": [[[], 1]]}',
         b'"body": "\xff"',
         b'"body_base64": "e30="',
-        b'"type": "deadletters.Alert"',
     ],
     ids=lambda field: ascii(field[:30]),
 )

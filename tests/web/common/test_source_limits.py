@@ -244,7 +244,7 @@ def test_admin_adds_only_rows_of_own_sources(signed_in, member, settings):
     assert add(LegalHold, subject_type="order", subject_id="42") == 403
     assert add(SourcePause, source=INBOX, kind="source") == 302
     assert add(SourcePause, source=OUTBOX, kind="source") == 403
-    rule = {"name": "On call", "kind": "new_group", "channel": "chat"}
+    rule = {"name": "On call", "kind": "incident", "channel": "chat"}
     assert [add(AlertRule, **rule, source=source) for source in ("", OUTBOX, INBOX)] == [403, 403, 302]
     url = admin_url(AlertRule, "change", AlertRule.objects.get().pk)
     assert client.post(url, {**rule, "source": ""}).status_code == 403

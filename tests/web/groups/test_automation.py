@@ -7,14 +7,14 @@ import pytest
 from django.contrib.auth.models import Group
 from django.utils import timezone
 
-from deadletters.alerts.conditions import CONDITIONS
 from deadletters.lifecycle.policies import apply
-from deadletters.models import AlertRule, DeadLetter, GroupFingerprint, RecoveryPolicy, SourceLimit
+from deadletters.models import DeadLetter, GroupFingerprint, RecoveryPolicy, SourceLimit
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
+from tests.support.notifications import check_alerts
 from tests.support.protocol import RemoteWorker
 from tests.support.scheduling import create_grouped_letter, refreshed, scan
 
@@ -140,8 +140,9 @@ def test_prefilled_alert_rule_reports_the_next_failure(lead):
     lead.post(url, get_form_data(form, "#alertrule_form"))
 
     assert "starts with" in get_text(form, "#rule-summary")
-    rule = AlertRule.objects.get()
-    assert len(list(CONDITIONS[rule.kind](rule, timezone.now()))) == 1
+    assert check_alerts() == []
+    worker.fail()
+    assert len(check_alerts()) == 1
 
 
 def test_links_are_offered_only_to_users_who_can_save_the_forms(lead, signed_in):

@@ -92,7 +92,7 @@ def test_a_lead_is_reminded_unless_a_rule_can_notify(lead, settings, fields, sho
     }
     create_group()
     FailureGroup.objects.update(first_seen_at=timezone.now() - 2 * SETUP_PERIOD)
-    AlertRule.objects.create(**{"name": "On call", "kind": "new_group", "channel": "hook", **fields})
+    AlertRule.objects.create(**{"name": "On call", "kind": "incident", "channel": "hook", **fields})
 
     assert list_shown(lead) == shown
 

@@ -251,7 +251,7 @@ BEGIN
 
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
-           letters = n.letters, open_letters = n.open, changed_at = clock_timestamp(),
+           letters = n.letters, open_letters = n.open,
            state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
            state_at = coalesce(s.regressed_at, g.state_at),
            -- A delta has only the last failure of its minute.

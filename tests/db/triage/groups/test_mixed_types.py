@@ -7,11 +7,12 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.alerts.conditions import CONDITIONS
-from deadletters.models import AlertKind, AlertRule, FailureGroup, RecoveryStatus, RunState
+from deadletters.models import AlertKind, AlertRule, FailureGroup, IncidentScope, RecoveryStatus, RunState
 from deadletters.triage.groups import refingerprint
 from tests.support.factories import create_letter, create_run
 from tests.support.failing_lines import format_error
 from tests.support.html import select
+from tests.support.notifications import check_alerts
 
 pytestmark = pytest.mark.django_db
 
@@ -35,6 +36,17 @@ def find(kind, **fields):
     return [[each.summary.split(" in ")[-1] for each in CONDITIONS[kind](rule, timezone.now())] for rule in rules]
 
 
+def add_rules_for_new_errors(**fields):
+    for prefix in ("mail.", "billing."):
+        AlertRule.objects.create(
+            name=prefix, message_type=prefix, scope=IncidentScope.NEW, created_at=ago(60), **fields
+        )
+
+
+def list_notified_rules():
+    return [notification.body.partition("Rule: ")[2].split()[0] for notification in check_alerts()]
+
+
 def test_spike_counts_only_the_rules_types():
     fail(MAIL)
     fail(BILLING, BILLING)
@@ -45,17 +57,20 @@ def test_spike_counts_only_the_rules_types():
 def test_group_is_new_to_a_type_that_first_fails_in_it():
     fail(MAIL, age=600)
     FailureGroup.objects.update(state="ongoing")
+    add_rules_for_new_errors()
     fail(MAIL, BILLING)
 
-    assert find(AlertKind.NEW_GROUP) == [[], [BILLING]]
+    assert list_notified_rules() == ["billing."]
 
 
 def test_regression_is_reported_for_the_types_that_failed_again():
+    add_rules_for_new_errors()
     fail(BILLING, MAIL)
+    check_alerts()
     FailureGroup.objects.update(state="resolved", state_at=timezone.now())
     fail(BILLING, "stock.count")
 
-    assert find(AlertKind.REGRESSION) == [[], [BILLING]]
+    assert list_notified_rules() == ["billing."]
 
 
 def test_old_letter_must_have_the_rules_type():
@@ -73,10 +88,11 @@ def test_stopped_run_must_include_the_rules_type():
 
 
 def test_source_and_type_must_match_in_one_letter():
+    add_rules_for_new_errors(source="wh_outbox")
     fail(MAIL, BILLING)
     fail(BILLING, source_table="wh_outbox")
 
-    assert find(AlertKind.NEW_GROUP, source="wh_outbox") == [[], [BILLING]]
+    assert list_notified_rules() == ["billing."]
 
 
 def test_list_finds_and_shows_every_type(client, operator):

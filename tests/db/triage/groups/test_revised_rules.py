@@ -92,9 +92,7 @@ def test_no_letter_escapes_a_hold_or_mute(
 
 def test_regrouping_announces_nothing_and_leaves_other_groups_alone(fail, settings):
     settings.DEADLETTERS = {"BASE_URL": "https://letters.example", "ALERT_CHANNELS": {"ops": "json://127.0.0.1:9/"}}
-    AlertRule.objects.create(
-        name="New", kind="new_group", channel="ops", created_at=timezone.now() - timedelta(hours=1)
-    )
+    AlertRule.objects.create(name="New", kind="incident", channel="ops", created_at=timezone.now() - timedelta(hours=1))
     with before_upgrade():
         fail(MISSING, "country", "age")
         fail(UNKNOWN, "A-1", "A-2")

@@ -1,0 +1,118 @@
+"""What a rule has found, and the notification that says so. Each begins with what the reader must do."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+from deadletters.alerts.channels import Notification
+from deadletters.common.text import excerpt
+from deadletters.conf import conf
+from deadletters.models import AlertRule
+from queues.core.sources import SHORT_NAMES
+from queues.masking.text import mask_text
+
+NO_ACTION = "No action needed"
+MAX_SEPARATE = 5
+"""If one check of a rule has more findings of one topic, it sends a summary instead."""
+MAX_TITLE_LENGTH = 200
+MAX_TEXT_LENGTH = 1_400
+"""With the title, the footer and the link, a notification then fits the 2,000 characters of the strictest chats."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Finding:
+    """Something to notify about. `key` identifies it from one check to the next, and `path` is its page.
+
+    Attributes:
+        action: What the reader must do, unless there are `waits`.
+        waits: The tasks whose letters need a person, each with the sentence that says why. Both are masked.
+        sample: An error message.
+        topic: A summary counts the findings with this noun phrase.
+        counts: Numbers of letters by what has become of them, which a summary adds up.
+        is_success: Everything has been recovered. For a pager, this resolves `key`.
+    """
+
+    key: str
+    summary: str
+    action: str = ""
+    waits: Mapping[str, str] = field(default_factory=dict)
+    detail: str = ""
+    sample: str = ""
+    path: str = ""
+    sources: Sequence[str] = ()
+    topic: str = "alerts"
+    counts: Mapping[str, int] = field(default_factory=dict)
+    is_success: bool = False
+
+
+def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
+    """Yield the findings in order, with one summary that links to `path` in place of those whose topic has too many."""
+    by_topic = defaultdict(list)
+    for finding in findings:
+        by_topic[finding.topic].append(finding)
+    for finding in findings:
+        alike = by_topic[finding.topic]
+        if len(alike) <= MAX_SEPARATE:
+            yield finding
+        elif finding is alike[0]:
+            yield _combine(alike, path)
+
+
+def _combine(findings: Sequence[Finding], path: str) -> Finding:
+    lines = [*(each.summary for each in findings[:MAX_SEPARATE]), "…"]
+    if counts := sum((Counter(each.counts) for each in findings), Counter[str]()):
+        lines.insert(0, f"{format_letters(counts.total())}: {format_counts(counts)}.")
+    return Finding(
+        key="",
+        action=findings[0].action,
+        waits={task: sentence for each in findings for task, sentence in each.waits.items()},
+        summary=f"{len(findings):,} {findings[0].topic}",
+        detail="\n".join(lines),
+        path=path,
+        is_success=all(each.is_success for each in findings),
+    )
+
+
+def build_notification(rule: AlertRule, finding: Finding) -> Notification:
+    """Return the masked text of a finding, with its sources and a link to its page."""
+    title, lines = f"{finding.action}. {finding.summary}", [finding.detail, finding.sample]
+    if finding.waits:
+        title, reasons = _describe_waits(finding.waits)
+        lines[:0] = [*reasons, finding.summary]
+    text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
+    footer = f"Rule: {rule.name}"
+    if sources := [SHORT_NAMES.get(table, table) for table in ([rule.source] if rule.source else finding.sources)]:
+        footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 100)}"
+    # Several installations and rules can share a pager.
+    key = sha256(f"{conf().base_url} {rule.pk} {finding.key}".encode()).hexdigest()[:32]
+    return Notification(
+        title=excerpt(" ".join(mask_text(title).split()), MAX_TITLE_LENGTH),
+        body=f"{text}\n\n{footer}".strip(),
+        link=f"{conf().base_url.rstrip('/')}{finding.path}" if finding.path else "",
+        key=f"deadletters-{key}",
+        needs_person=bool(finding.waits) or finding.action != NO_ACTION,
+        is_success=finding.is_success,
+    )
+
+
+def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
+    """Return a title that names the tasks and the reason, and the lines that give them if the title has no room."""
+    by_sentence = defaultdict(list)
+    for task, sentence in waits.items():
+        by_sentence[sentence].append(task)
+    # No colon follows a task, because the text after a name such as reset_password would then be masked.
+    titles = [f"Action needed for {', '.join(tasks)}. {sentence}" for sentence, tasks in by_sentence.items()]
+    if len(titles) == 1 and len(titles[0]) <= MAX_TITLE_LENGTH:
+        return titles[0], []
+    first, *others = waits
+    named = f"{first} and {len(others):,} more" if others else first
+    return f"Action needed for {named}", [f"For {', '.join(tasks)}. {each}" for each, tasks in by_sentence.items()]
+
+
+def format_letters(count: int) -> str:
+    return "1 letter" if count == 1 else f"{count:,} letters"
+
+
+def format_counts(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{count:,} {name}" for name, count in Counter(counts).most_common() if count)

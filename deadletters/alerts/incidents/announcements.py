@@ -1,0 +1,116 @@
+"""Decide what a rule has yet to say about its incidents. Callers lock the rule."""
+
+import time
+from datetime import datetime, timedelta
+
+from django.db import OperationalError, transaction
+
+from deadletters.alerts.conditions import MAX_FINDINGS, keep_failing
+from deadletters.alerts.findings import Finding
+from deadletters.alerts.incidents import texts
+from deadletters.alerts.incidents.assignment import assign_letters, get_quiet_period
+from deadletters.alerts.incidents.progress import Progress, read_progress
+from deadletters.alerts.incidents.texts import News
+from deadletters.base.timeouts import is_timeout
+from deadletters.models import AlertRule, FailureGroup, GroupState, Incident, IncidentLetter, IncidentScope
+from deadletters.triage.groups.queries import group_types
+from queues.logs import get_logger
+
+log = get_logger(__name__)
+
+CHECK_SECONDS = 10
+"""The time for assigning letters, and again for reading incidents. A rule leaves the rest to the next check."""
+MAX_ENDED = 50
+"""Ended incidents that still have unfinished letters take turns. One check reads this many."""
+LARGE_INCIDENT = 10_000
+LARGE_PAUSE = timedelta(seconds=10)
+"""The time between two reads of an incident, for each LARGE_INCIDENT letters."""
+
+
+def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
+    """Update the rule's incidents, and return their news. A pager hears only whether a person is needed."""
+    is_up_to_date = assign_letters(rule, now, deadline=time.monotonic() + CHECK_SECONDS)
+    deadline = time.monotonic() + CHECK_SECONDS
+    due = rule.incidents.filter(due_at__lte=now).order_by("due_at", "is_announced", "started_at")
+    incidents = [*due.filter(has_ended=False)[:MAX_FINDINGS], *due.filter(has_ended=True)[:MAX_ENDED]]
+    findings = []
+    for incident in incidents:
+        try:
+            with transaction.atomic():
+                if finding := _check_incident(incident, now, is_pager=is_pager, may_end=is_up_to_date):
+                    findings.append((incident.started_at, finding))
+        except OperationalError as error:
+            if not is_timeout(error):
+                raise
+            # One slow incident must not silence the rule. The next check tries it again, after those that waited.
+            log.error("incident_timed_out", rule_id=rule.pk, group_id=str(incident.group_id))
+            rule.incidents.filter(pk=incident.pk).update(due_at=now)
+        if time.monotonic() >= deadline:
+            break
+    return [finding for _started_at, finding in sorted(findings, key=lambda pair: pair[0])]
+
+
+def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, may_end: bool) -> Finding | None:
+    progress = read_progress(incident, now)
+    group = FailureGroup.objects.filter(pk=incident.group_id).first()
+    needed_person = bool(incident.named_tasks)
+    news = _find_news(incident, group, progress, is_ending=may_end and _is_ending(incident, progress, now))
+
+    incident.due_at = now + progress.counts.total() // LARGE_INCIDENT * LARGE_PAUSE
+    if incident.has_ended and not progress.has_unfinished:
+        incident.due_at = None
+        IncidentLetter.objects.filter(rule=incident.rule, incident=incident).delete()
+    incident.save()
+
+    if is_pager and needed_person and not incident.named_tasks:
+        return texts.describe_resolution(incident)
+    if news and (news.tasks or not is_pager):
+        return texts.describe_news(incident, group, progress, news)
+    return None
+
+
+def _is_ending(incident: Incident, progress: Progress, now: datetime) -> bool:
+    if incident.has_ended or not incident.last_failed_at:
+        return False
+    return now >= incident.last_failed_at + get_quiet_period() and not progress.is_automatic
+
+
+def _find_news(incident: Incident, group: FailureGroup | None, progress: Progress, *, is_ending: bool) -> News | None:
+    """Return what has yet to be said about an incident, and note on it that it has been."""
+    is_start = not incident.is_announced and not incident.has_ended
+    incident.has_ended |= is_ending
+    named_tasks, incident.named_tasks = set(incident.named_tasks), []
+    if progress.is_muted:
+        return None
+    is_regression = group is not None and _is_new_regression(incident, group)
+    if group and is_regression:
+        incident.regressed_at = group.state_at
+    if not (incident.is_announced or _is_in_scope(incident, progress, is_regression=is_regression)):
+        return None
+
+    incident.named_tasks = sorted(progress.person_waits)
+    new_tasks = [task for task in progress.person_waits if task not in named_tasks]
+    if not (is_start or is_ending or is_regression or new_tasks):
+        return None
+    incident.is_announced = True
+    return News(is_start=is_start, is_end=is_ending, is_regression=is_regression, tasks=new_tasks)
+
+
+def _is_in_scope(incident: Incident, progress: Progress, *, is_regression: bool) -> bool:
+    match incident.rule.scope:
+        case IncidentScope.NEW:
+            return incident.is_new_error or is_regression
+        case IncidentScope.NEEDS_PERSON:
+            return bool(progress.person_waits)
+    return True
+
+
+def _is_new_regression(incident: Incident, group: FailureGroup) -> bool:
+    """Return True if the rule's letters have failed since the group was resolved, and this incident is to say so."""
+    rule = incident.rule
+    if group.state != GroupState.REGRESSED or group.state_at <= (incident.regressed_at or rule.created_at):
+        return False
+    if rule.incidents.filter(group_id=group.pk, started_at__gt=incident.started_at).exists():
+        return False
+    types = group_types.list_types([group.pk], prefix=rule.message_type, source=rule.source)[group.pk]
+    return bool(keep_failing(group, types, group.regressed_after or group.state_at))

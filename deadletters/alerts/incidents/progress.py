@@ -1,0 +1,132 @@
+"""Read what has become of the letters of an incident, whichever groups they are in now."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import NamedTuple
+from uuid import UUID
+
+from deadletters.lifecycle.policies.decisions import LetterDecision, decide
+from deadletters.lifecycle.rules import UNRESOLVED
+from deadletters.models import DecisionKind, Incident, RecoveryStatus
+from deadletters.models.letters import WAIT_KEY_SQL
+from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
+from queues.db import Row, fetch_all
+
+PAGE_SIZE = 5_000
+SAMPLE_SIZE = 20
+"""The newest letters of each kind, on each page, whose wait is examined. So is the oldest."""
+
+# The letters of one kind agree in the stored facts that decide a wait.
+_KINDS_SQL = f"""
+SELECT k.*, f.group_id,
+       (k.has_own_mute OR deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
+                                               ARRAY[k.source], %(now)s)) IS TRUE AS is_muted
+  FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.has_own_mute,
+               count(*) AS letters, max(n.id) AS last_id,
+               (array_agg(n.dead_letter_id ORDER BY n.id DESC))[:{SAMPLE_SIZE}]
+               || (array_agg(n.dead_letter_id ORDER BY n.id))[1] AS sample_ids
+          FROM (SELECT * FROM deadletters_incident_letters
+                 WHERE rule_id = %(rule_id)s AND incident_id = %(incident_id)s AND id > %(after)s
+                 ORDER BY id LIMIT %(limit)s) n
+          LEFT JOIN LATERAL (
+               SELECT error_fingerprint AS fingerprint, error_fingerprint_version AS version, source_table AS source,
+                      left(message_type, {MAX_TYPE_LENGTH}) AS task, recovery_status AS status,
+                      duplicate_of IS NOT NULL AS is_duplicate,
+                      deadletters_has_own_mute(muted_until, muted_until_generation, source_table, %(now)s)
+                      AS has_own_mute,
+                      concat_ws(' ', {WAIT_KEY_SQL}, cause, source_reason, error_code, destination IS NULL,
+                                origin -> 'linked_tasks', jsonb_path_query_array(warnings, '$[*].code')) AS kind
+                 FROM wh_dead_letters WHERE dead_letter_id = n.dead_letter_id LIMIT 1) l ON true
+         GROUP BY 1, 2, 3, 4, 5, 6, 7, l.kind) k
+  LEFT JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+  LEFT JOIN deadletters_failure_groups g USING (group_id)
+ ORDER BY k.letters DESC, k.task
+"""  # noqa: S608 - built from constants
+_STATUS_NAMES = {
+    RecoveryStatus.RECOVERED: "recovered",
+    RecoveryStatus.REDELIVERED: "sent again but unconfirmed",
+    RecoveryStatus.PERMANENTLY_FAILED: "given up",
+    RecoveryStatus.RECOVERING: "recovering",
+    RecoveryStatus.PENDING: "open",
+    RecoveryStatus.HELD: "held",
+    None: "deleted",
+}
+RECOVERED, DUPLICATE = _STATUS_NAMES[RecoveryStatus.RECOVERED], "closed as a duplicate"
+
+
+class Wait(NamedTuple):
+    """The wait of one letter, which is now in `group_id` if it has a group."""
+
+    decision: LetterDecision
+    group_id: UUID | None
+
+
+@dataclass(kw_only=True)
+class Progress:
+    """The letters of an incident. Tasks are not masked.
+
+    Attributes:
+        counts: The number of letters by what has become of them, in the words of a notification.
+        other_groups: The number of letters in each group other than the incident's, and one of their tasks.
+        unfinished_in_group: The number of open, held and recovering letters that are still in the incident's group.
+        tasks, sources: Those of the letters that are not muted.
+        person_waits: For each task that needs a person, the wait of one such letter.
+        other_waits: The same for the other waits.
+        is_automatic: Automation has not finished with some letter.
+    """
+
+    counts: Counter[str] = field(default_factory=Counter)
+    other_groups: Counter[tuple[UUID, str]] = field(default_factory=Counter)
+    unfinished_in_group: int = 0
+    has_unfinished: bool = False
+    tasks: list[str] = field(default_factory=list)
+    sources: set[str] = field(default_factory=set)
+    person_waits: dict[str, Wait] = field(default_factory=dict)
+    other_waits: dict[str, Wait] = field(default_factory=dict)
+    is_automatic: bool = False
+
+    @property
+    def is_muted(self) -> bool:
+        """True if every letter that still exists is muted."""
+        return not self.tasks and self.counts.total() > self.counts[_STATUS_NAMES[None]]
+
+
+def read_progress(incident: Incident, now: datetime) -> Progress:
+    """Read all letters of an incident, in pages, so that no statement takes long."""
+    progress = Progress()
+    params = {"rule_id": incident.rule_id, "incident_id": incident.pk, "after": 0, "limit": PAGE_SIZE, "now": now}
+    while kinds := fetch_all(_KINDS_SQL, params):
+        for kind in kinds:
+            _count(progress, kind, incident.group_id)
+        _add_waits(progress, [kind for kind in kinds if kind.status in UNRESOLVED], now)
+        if sum(kind.letters for kind in kinds) < PAGE_SIZE:
+            break
+        params["after"] = max(kind.last_id for kind in kinds)
+    progress.tasks = list(dict.fromkeys(progress.tasks))
+    return progress
+
+
+def _count(progress: Progress, kind: Row, group_id: UUID) -> None:
+    progress.counts[DUPLICATE if kind.is_duplicate else _STATUS_NAMES[kind.status]] += kind.letters
+    progress.has_unfinished |= kind.status in UNRESOLVED
+    if kind.group_id and kind.group_id != group_id:
+        progress.other_groups[kind.group_id, kind.task] += kind.letters
+    elif kind.status in UNRESOLVED:
+        progress.unfinished_in_group += kind.letters
+    if kind.task is not None and not kind.is_muted:
+        progress.tasks.append(kind.task)
+        progress.sources.add(kind.source)
+
+
+def _add_waits(progress: Progress, kinds: list[Row], now: datetime) -> None:
+    samples = {letter_id: kind for kind in kinds for letter_id in kind.sample_ids}
+    decisions = decide(list(samples), now=now)
+    for letter_id, kind in samples.items():
+        decision = decisions.get(letter_id)
+        if decision is None or decision.kind is DecisionKind.CLOSED:
+            progress.is_automatic = True  # It has changed since it was counted, so the end waits for the next check.
+            continue
+        progress.is_automatic |= decision.is_automatic or kind.status == RecoveryStatus.RECOVERING
+        waits = progress.person_waits if decision.needs_person else progress.other_waits
+        waits.setdefault(kind.task, Wait(decision, kind.group_id))

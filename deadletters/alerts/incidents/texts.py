@@ -1,0 +1,116 @@
+"""Word the news of an incident."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC
+from typing import NamedTuple
+
+from django.urls import reverse
+
+from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error
+from deadletters.alerts.findings import NO_ACTION, Finding, format_counts, format_letters
+from deadletters.alerts.incidents.progress import DUPLICATE, RECOVERED, Progress, Wait
+from deadletters.lifecycle.rules import UNRESOLVED
+from deadletters.models import FailureGroup, Incident
+from deadletters.triage.groups.queries.counts import count_by_group
+from deadletters.triage.letters.queries.sentences import describe_waits
+from queues.masking.text import mask_text
+
+MAX_TASKS = 100
+"""The tasks of one incident that a notification explains. Its text has no room for more."""
+
+
+class News(NamedTuple):
+    """What is new about an incident. `tasks` have come to need a person, and are not masked."""
+
+    is_start: bool
+    is_end: bool
+    is_regression: bool
+    tasks: Sequence[str]
+
+
+def describe_news(incident: Incident, group: FailureGroup | None, progress: Progress, news: News) -> Finding:
+    """Return the finding for an incident's news. `group` is None if it has been deleted."""
+    is_only_tasks = not (news.is_start or news.is_end or news.is_regression)
+    waits = {task: progress.person_waits[task] for task in (news.tasks if is_only_tasks else progress.person_waits)}
+    # The link leads to the letters that need the reader, also if their error has changed.
+    shown = FailureGroup.objects.filter(pk__in=[wait.group_id for wait in waits.values()][:1]).first() or group
+    error = name_error(group, progress.tasks or [group.message_type]) if group else "a deleted group"
+    lines = [*_account_for_letters(incident, progress)]
+    if not is_only_tasks:
+        lines += _list_other_letters(incident, progress)
+    if not waits:
+        lines[:0] = dict.fromkeys(_explain(progress.other_waits, limit=MAX_NAMES).values())
+    finished = progress.counts[RECOVERED] + progress.counts[DUPLICATE]
+    return Finding(
+        key=_get_key(incident),
+        action=NO_ACTION,
+        waits=_explain(waits, limit=MAX_TASKS),
+        summary=f"{_get_label(incident, news)}: {error}",
+        detail="\n".join(lines),
+        sample=shown.sample_message if shown else "",
+        path=add_source(shown.get_absolute_url() if shown else reverse("deadletters:overview"), incident.rule),
+        sources=sorted(progress.sources),
+        topic=_get_topic(news),
+        counts=progress.counts,
+        is_success=news.is_end and finished == progress.counts.total(),
+    )
+
+
+def describe_resolution(incident: Incident) -> Finding:
+    """Return the finding that tells a pager that nobody is needed any more."""
+    return Finding(key=_get_key(incident), action=NO_ACTION, summary="No letter needs a person", is_success=True)
+
+
+def _get_key(incident: Incident) -> str:
+    return f"incident-{incident.pk}"
+
+
+def _get_label(incident: Incident, news: News) -> str:
+    if news.is_start:
+        label = "Incident started and ended" if news.is_end else "Incident started"
+    elif news.is_end:
+        label = "Incident ended"
+    else:
+        label = "Earlier incident" if incident.has_ended else "Incident continues"
+    if news.is_regression:
+        return f"{label} (regression)"
+    return f"{label} (new error)" if news.is_start and incident.is_new_error else label
+
+
+def _get_topic(news: News) -> str:
+    if news.is_start:
+        return "incidents started and ended" if news.is_end else "incidents started"
+    return "incidents ended" if news.is_end else "incidents changed"
+
+
+def _explain(waits: Mapping[str, Wait], *, limit: int) -> dict[str, str]:
+    """Return the masked sentence of each wait, by masked task."""
+    decisions = {task: wait.decision for task, wait in list(waits.items())[:limit]}
+    sentences = describe_waits(list(decisions.values()))
+    return {mask_text(task): sentences[decision.letter_id] for task, decision in decisions.items()}
+
+
+def _account_for_letters(incident: Incident, progress: Progress) -> Iterator[str]:
+    letters = format_letters(progress.counts.total())
+    if incident.last_failed_at:
+        letters += f" since {incident.started_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+    yield f"{letters}: {format_counts(progress.counts)}."
+    largest = progress.other_groups.most_common(MAX_NAMES)
+    groups = FailureGroup.objects.in_bulk([group_id for (group_id, _task), _count in largest])
+    for (group_id, task), count in largest:
+        if group := groups.get(group_id):
+            yield f"The error of {format_letters(count)} has changed to: {name_error(group, [task])}"
+    if others := progress.other_groups.total() - sum(count for _key, count in largest):
+        yield f"The error of {format_letters(others)} has changed to yet another."
+
+
+def _list_other_letters(incident: Incident, progress: Progress) -> Iterator[str]:
+    rule = incident.rule
+    if rule.message_type:  # The counts of a group are not kept by task.
+        return
+    counts = count_by_group([incident.group_id])[incident.group_id]
+    by_status = counts.by_source.get(rule.source, {}) if rule.source else counts.by_status
+    others = sum(by_status.get(status, 0) for status in UNRESOLVED) - progress.unfinished_in_group
+    is_behind = rule.incident_letters.filter(incident=None, failed_at__isnull=False).exists()
+    if others > 0 and not is_behind:  # Otherwise they may have failed a moment ago.
+        yield f"The group also has {format_letters(others)} left unfinished outside this incident."
