@@ -24,7 +24,7 @@ from deadletters.triage.letters.queries.sources import get_source_choices
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
 KINDS_BY_FIELD = {
-    "scope": (),  # Empty means all incidents.
+    "scope": (),  # No condition needs a value, because it has a default.
     "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
     "threshold": (AlertKind.SPIKE,),
 }
@@ -91,6 +91,11 @@ class AlertRuleAdmin(AuditedAdmin):
             "source": letter.source_table,
             "message_type": letter.message_type[:TYPE_PREFIX],
         }
+
+    def save_model(self, request: HttpRequest, obj: AlertRule, form: Any, change: bool) -> None:
+        super().save_model(request, obj, form, change)
+        if change and "channel" in form.changed_data:  # The new channel has yet to hear who is needed.
+            obj.incidents.update(named_tasks=[])
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST in request.POST:

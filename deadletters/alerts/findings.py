@@ -79,7 +79,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     title, lines = f"{finding.action}. {finding.summary}", [finding.detail, finding.sample]
     if finding.waits:
         title, reasons = _describe_waits(finding.waits)
-        lines[:0] = [*reasons, finding.summary]
+        lines[:0] = [finding.summary, *reasons]
     text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
     footer = f"Rule: {rule.name}"
     if sources := [SHORT_NAMES.get(table, table) for table in ([rule.source] if rule.source else finding.sources)]:

@@ -94,7 +94,7 @@ class Incident(models.Model):
     """One outage of a group, among the letters of a rule's source and task. See `alerts.incidents`.
 
     Attributes:
-        last_failed_at: When its last new failure arrived. None if it only watches letters that failed before the rule.
+        last_failed_at: When its last new failure arrived. None if it is no outage, and only watches older letters.
         is_new_error: The rule's source and task had never failed in the group.
         regressed_at: The time of the group's latest regression that the rule has seen.
         named_tasks: The tasks that have been named as needing a person, and still do. Not masked.

@@ -109,7 +109,7 @@ def check_alerts() -> list[Notification]:
 def get_gist(title: str, body: str) -> tuple[str, str]:
     """Return the tasks for which a notification about an incident asks for action, or "", and what has happened."""
     action = re.match(r"No action needed\. |Action needed for (.+?)(?:\. |$)", title)
-    event = re.search(r"(?:Incident|Earlier incident)[\w ()]*(?=:)|\d+ incidents [\w ]+", f"{title}\n{body}")
+    event = re.search(r"(?:Incident|Left from)[\w ()]*(?=:)|\d+ incidents [\w ]+", f"{title}\n{body}")
     assert action, title
     assert event, body
     return action[1] or "", event[0]

@@ -2,14 +2,15 @@
 
 import time
 from datetime import datetime, timedelta
+from operator import attrgetter
 
 from django.db import OperationalError, transaction
 
 from deadletters.alerts.conditions import MAX_FINDINGS, keep_failing
 from deadletters.alerts.findings import Finding
 from deadletters.alerts.incidents import texts
-from deadletters.alerts.incidents.assignment import assign_letters, get_quiet_period
-from deadletters.alerts.incidents.progress import Progress, read_progress
+from deadletters.alerts.incidents.assignment import assign_letters, is_quiet
+from deadletters.alerts.incidents.progress import PAGE_SIZE, Progress, read_progress
 from deadletters.alerts.incidents.texts import News
 from deadletters.base.timeouts import is_timeout
 from deadletters.models import AlertRule, FailureGroup, GroupState, Incident, IncidentLetter, IncidentScope
@@ -34,10 +35,10 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     due = rule.incidents.filter(due_at__lte=now).order_by("due_at", "is_announced", "started_at")
     incidents = [*due.filter(has_ended=False)[:MAX_FINDINGS], *due.filter(has_ended=True)[:MAX_ENDED]]
     findings = []
-    for incident in incidents:
+    for incident in sorted(incidents, key=attrgetter("due_at")):
         try:
             with transaction.atomic():
-                if finding := _check_incident(incident, now, is_pager=is_pager, may_end=is_up_to_date):
+                if finding := _check_incident(incident, now, is_pager=is_pager, is_up_to_date=is_up_to_date):
                     findings.append((incident.started_at, finding))
         except OperationalError as error:
             if not is_timeout(error):
@@ -50,16 +51,19 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
     return [finding for _started_at, finding in sorted(findings, key=lambda pair: pair[0])]
 
 
-def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, may_end: bool) -> Finding | None:
+def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, is_up_to_date: bool) -> Finding | None:
     progress = read_progress(incident, now)
     group = FailureGroup.objects.filter(pk=incident.group_id).first()
     needed_person = bool(incident.named_tasks)
-    news = _find_news(incident, group, progress, is_ending=may_end and _is_ending(incident, progress, now))
+    is_over = is_up_to_date and is_quiet(incident, now) and not progress.is_automatic
+    news = _find_news(incident, group, progress, is_ending=is_over and not incident.has_ended)
 
     incident.due_at = now + progress.counts.total() // LARGE_INCIDENT * LARGE_PAUSE
-    if incident.has_ended and not progress.has_unfinished:
-        incident.due_at = None
-        IncidentLetter.objects.filter(rule=incident.rule, incident=incident).delete()
+    if incident.has_ended:  # Only its unfinished letters are still watched.
+        for start in range(0, len(progress.finished_rows), PAGE_SIZE):
+            IncidentLetter.objects.filter(pk__in=progress.finished_rows[start : start + PAGE_SIZE]).delete()
+        if len(progress.finished_rows) == progress.counts.total():
+            incident.due_at = None
     incident.save()
 
     if is_pager and needed_person and not incident.named_tasks:
@@ -69,20 +73,15 @@ def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, may_en
     return None
 
 
-def _is_ending(incident: Incident, progress: Progress, now: datetime) -> bool:
-    if incident.has_ended or not incident.last_failed_at:
-        return False
-    return now >= incident.last_failed_at + get_quiet_period() and not progress.is_automatic
-
-
 def _find_news(incident: Incident, group: FailureGroup | None, progress: Progress, *, is_ending: bool) -> News | None:
     """Return what has yet to be said about an incident, and note on it that it has been."""
-    is_start = not incident.is_announced and not incident.has_ended
+    was_open = not incident.has_ended
+    is_start = was_open and not incident.is_announced
     incident.has_ended |= is_ending
     named_tasks, incident.named_tasks = set(incident.named_tasks), []
     if progress.is_muted:
         return None
-    is_regression = group is not None and _is_new_regression(incident, group)
+    is_regression = was_open and group is not None and _is_new_regression(incident, group)
     if group and is_regression:
         incident.regressed_at = group.state_at
     if not (incident.is_announced or _is_in_scope(incident, progress, is_regression=is_regression)):
@@ -110,7 +109,7 @@ def _is_new_regression(incident: Incident, group: FailureGroup) -> bool:
     rule = incident.rule
     if group.state != GroupState.REGRESSED or group.state_at <= (incident.regressed_at or rule.created_at):
         return False
-    if rule.incidents.filter(group_id=group.pk, started_at__gt=incident.started_at).exists():
+    if rule.incidents.filter(group_id=group.pk, last_failed_at__gt=incident.last_failed_at).exists():
         return False
     types = group_types.list_types([group.pk], prefix=rule.message_type, source=rule.source)[group.pk]
     return bool(keep_failing(group, types, group.regressed_after or group.state_at))

@@ -37,8 +37,11 @@ SELECT n.id, n.dead_letter_id, n.failed_at, l.message_type, g.group_id,
 """  # noqa: S608 - built from constants
 
 
-def get_quiet_period() -> timedelta:
-    return timedelta(seconds=conf().incident_quiet_seconds)
+def is_quiet(incident: Incident, at: datetime) -> bool:
+    """Return True if the incident has had no new failure for the quiet hour before `at`."""
+    return not incident.last_failed_at or at >= incident.last_failed_at + timedelta(
+        seconds=conf().incident_quiet_seconds
+    )
 
 
 def assign_letters(rule: AlertRule, now: datetime, *, deadline: float) -> bool:
@@ -69,9 +72,10 @@ def _assign_batch(rule: AlertRule, rows: Sequence[Row], now: datetime) -> None:
     names = {row.message_type for row in rows} - {None}  # A deleted letter has none.
     covered = {name for name in names if matches_type(rule, name)}
     groups = get_settled_groups().in_bulk({row.group_id for row in rows} - {None})
+    failed_ids = {row.dead_letter_id for row in rows if row.failed_at}
     by_group, needless_ids = defaultdict(list), []
     for row in rows:
-        is_watched_already = row.incident_ids and not row.failed_at
+        is_watched_already = not row.failed_at and (row.incident_ids or row.dead_letter_id in failed_ids)
         if is_watched_already or row.message_type not in covered:
             needless_ids.append(row.id)
         elif row.group_id in groups and not row.awaits_roll_up:
@@ -84,35 +88,29 @@ def _assign_batch(rule: AlertRule, rows: Sequence[Row], now: datetime) -> None:
 
 def _divide(rule: AlertRule, group: FailureGroup, rows: Sequence[Row], now: datetime) -> dict[Incident, list[Row]]:
     """Return the rows of one group by incident. After a pause in the checks, there can be several."""
-    incident = rule.incidents.filter(group_id=group.pk).order_by("started_at").last()
+    incidents = rule.incidents.filter(group_id=group.pk)
     by_incident = defaultdict(list)
-    for row in rows:
-        if row.failed_at and not (incident and _continues(incident, row.failed_at)):
+    if watched := [row for row in rows if not row.failed_at]:  # They belong to no outage that could be announced.
+        watcher = incidents.filter(last_failed_at=None).first()
+        by_incident[watcher or Incident(rule=rule, group_id=group.pk, started_at=now, has_ended=True)] = watched
+    incident = incidents.exclude(last_failed_at=None).order_by("last_failed_at").last()
+    for row in (row for row in rows if row.failed_at):
+        if incident is None or incident.has_ended or is_quiet(incident, row.failed_at):
             incident = _start_incident(rule, group, row.failed_at, previous=incident)
-        elif row.failed_at and incident:
-            incident.last_failed_at = max(incident.last_failed_at or row.failed_at, row.failed_at)
-        # A letter from before the rule is watched without an outage to announce.
-        incident = incident or Incident(rule=rule, group_id=group.pk, started_at=now, has_ended=True)
+        incident.last_failed_at = max(incident.last_failed_at or row.failed_at, row.failed_at)
         by_incident[incident].append(row)
     return by_incident
 
 
-def _continues(incident: Incident, failed_at: datetime) -> bool:
-    if incident.has_ended or not incident.last_failed_at:
-        return False
-    return failed_at < incident.last_failed_at + get_quiet_period()
-
-
 def _start_incident(rule: AlertRule, group: FailureGroup, at: datetime, *, previous: Incident | None) -> Incident:
     """Return an unsaved incident. It replaces the finished ones, which were kept to tell that the error is not new."""
-    rule.incidents.filter(group_id=group.pk, due_at=None).delete()
-    has_failed_before = previous is not None and previous.last_failed_at is not None
+    rule.incidents.filter(group_id=group.pk, due_at=None, last_failed_at__isnull=False).delete()
     return Incident(
         rule=rule,
         group_id=group.pk,
         started_at=at,
         last_failed_at=at,
-        is_new_error=not has_failed_before and _is_new_error(rule, group),
+        is_new_error=previous is None and _is_new_error(rule, group),
         regressed_at=previous.regressed_at if previous else None,
     )
 

@@ -24,6 +24,7 @@ SELECT k.*, f.group_id,
                                                ARRAY[k.source], %(now)s)) IS TRUE AS is_muted
   FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.has_own_mute,
                count(*) AS letters, max(n.id) AS last_id,
+               array_agg(n.id) FILTER (WHERE l.status IS NULL OR l.status <> ALL (%(unfinished)s)) AS finished_rows,
                (array_agg(n.dead_letter_id ORDER BY n.id DESC))[:{SAMPLE_SIZE}]
                || (array_agg(n.dead_letter_id ORDER BY n.id))[1] AS sample_ids
           FROM (SELECT * FROM deadletters_incident_letters
@@ -68,8 +69,9 @@ class Progress:
 
     Attributes:
         counts: The number of letters by what has become of them, in the words of a notification.
-        other_groups: The number of letters in each group other than the incident's, and one of their tasks.
+        other_groups: The number of letters that are in another group now, by that group and their task.
         unfinished_in_group: The number of open, held and recovering letters that are still in the incident's group.
+        finished_rows: The IDs of the `IncidentLetter` rows of the letters that are closed or deleted.
         tasks, sources: Those of the letters that are not muted.
         person_waits: For each task that needs a person, the wait of one such letter.
         other_waits: The same for the other waits.
@@ -79,7 +81,7 @@ class Progress:
     counts: Counter[str] = field(default_factory=Counter)
     other_groups: Counter[tuple[UUID, str]] = field(default_factory=Counter)
     unfinished_in_group: int = 0
-    has_unfinished: bool = False
+    finished_rows: list[int] = field(default_factory=list)
     tasks: list[str] = field(default_factory=list)
     sources: set[str] = field(default_factory=set)
     person_waits: dict[str, Wait] = field(default_factory=dict)
@@ -96,6 +98,7 @@ def read_progress(incident: Incident, now: datetime) -> Progress:
     """Read all letters of an incident, in pages, so that no statement takes long."""
     progress = Progress()
     params = {"rule_id": incident.rule_id, "incident_id": incident.pk, "after": 0, "limit": PAGE_SIZE, "now": now}
+    params["unfinished"] = [status.value for status in UNRESOLVED]
     while kinds := fetch_all(_KINDS_SQL, params):
         for kind in kinds:
             _count(progress, kind, incident.group_id)
@@ -109,7 +112,7 @@ def read_progress(incident: Incident, now: datetime) -> Progress:
 
 def _count(progress: Progress, kind: Row, group_id: UUID) -> None:
     progress.counts[DUPLICATE if kind.is_duplicate else _STATUS_NAMES[kind.status]] += kind.letters
-    progress.has_unfinished |= kind.status in UNRESOLVED
+    progress.finished_rows += kind.finished_rows or []
     if kind.group_id and kind.group_id != group_id:
         progress.other_groups[kind.group_id, kind.task] += kind.letters
     elif kind.status in UNRESOLVED:

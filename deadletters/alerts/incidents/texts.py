@@ -30,13 +30,13 @@ class News(NamedTuple):
 
 def describe_news(incident: Incident, group: FailureGroup | None, progress: Progress, news: News) -> Finding:
     """Return the finding for an incident's news. `group` is None if it has been deleted."""
-    is_only_tasks = not (news.is_start or news.is_end or news.is_regression)
-    waits = {task: progress.person_waits[task] for task in (news.tasks if is_only_tasks else progress.person_waits)}
+    is_full_report = news.is_start or news.is_end or news.is_regression
+    waits = progress.person_waits if is_full_report else {task: progress.person_waits[task] for task in news.tasks}
     # The link leads to the letters that need the reader, also if their error has changed.
     shown = FailureGroup.objects.filter(pk__in=[wait.group_id for wait in waits.values()][:1]).first() or group
     error = name_error(group, progress.tasks or [group.message_type]) if group else "a deleted group"
     lines = [*_account_for_letters(incident, progress)]
-    if not is_only_tasks:
+    if is_full_report:
         lines += _list_other_letters(incident, progress)
     if not waits:
         lines[:0] = dict.fromkeys(_explain(progress.other_waits, limit=MAX_NAMES).values())
@@ -71,7 +71,7 @@ def _get_label(incident: Incident, news: News) -> str:
     elif news.is_end:
         label = "Incident ended"
     else:
-        label = "Earlier incident" if incident.has_ended else "Incident continues"
+        label = "Left from an earlier incident" if incident.has_ended else "Incident continues"
     if news.is_regression:
         return f"{label} (regression)"
     return f"{label} (new error)" if news.is_start and incident.is_new_error else label
@@ -101,7 +101,7 @@ def _account_for_letters(incident: Incident, progress: Progress) -> Iterator[str
         if group := groups.get(group_id):
             yield f"The error of {format_letters(count)} has changed to: {name_error(group, [task])}"
     if others := progress.other_groups.total() - sum(count for _key, count in largest):
-        yield f"The error of {format_letters(others)} has changed to yet another."
+        yield f"The error of {format_letters(others)} has changed to other errors."
 
 
 def _list_other_letters(incident: Incident, progress: Progress) -> Iterator[str]:

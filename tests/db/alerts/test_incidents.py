@@ -35,8 +35,10 @@ from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.services import recover
 from queues import handles, send
 from queues.db import execute, fetch_all
+from tests.support.admin_rows import admin_url
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_run
+from tests.support.html import get_form_data
 from tests.support.notifications import check_alerts as check
 from tests.support.notifications import get_gist, mock_pager
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
@@ -47,7 +49,7 @@ pytestmark = pytest.mark.django_db
 
 ORDER, PAYMENT, NOBODY = "test.N", "pay.Charge", ""
 NEW, STARTED, ENDED = "Incident started (new error)", "Incident started", "Incident ended"
-CONTINUES, EARLIER = "Incident continues", "Earlier incident"
+CONTINUES, EARLIER = "Incident continues", "Left from an earlier incident"
 PAGERDUTY = f"pagerduty://{'a' * 32}@{'b' * 20}"
 
 
@@ -134,6 +136,7 @@ def test_week_of_nightly_outages_announces_seven_starts_despite_a_leftover_lette
         pass_time(hours=23)
         assert check() == []
 
+    assert IncidentLetter.objects.count() == 1
     assert nights[0] == [(PAYMENT, NEW), (PAYMENT, ENDED)]
     assert nights[1:] == [[(NOBODY, STARTED), (NOBODY, ENDED)]] * 6
 
@@ -360,6 +363,35 @@ def test_old_letter_that_newly_needs_a_person_is_named(fail_payment, operator, i
 
     apply_event([letter_id], Event.REFUSE, Decision.REFUSED)
     assert check_gists() == [(PAYMENT, EARLIER)]
+
+
+def test_old_letter_whose_recovery_fails_is_no_part_of_a_new_outage():
+    dead_letter_messages(1)
+    use_rule()
+    run_schedule()
+    dead_letter_messages(2)
+    (start,) = check()
+    assert "2 letters since" in start.body
+
+    dead_letter_messages(1)
+    assert check() == []
+
+
+def test_recovery_that_returns_as_another_letter_starts_no_incident():
+    create_letter(message_type=ORDER, recovery_attempts=1, next_recovery_at=timezone.now())
+
+    assert check() == []
+
+
+def test_rule_that_gets_another_channel_names_the_waiting_tasks_there(fail_payment, admin_client):
+    use_rule(name="On call")
+    fail_payment()
+    check()
+    url = admin_url(AlertRule, "change", AlertRule.objects.get().pk)
+
+    admin_client.post(url, get_form_data(admin_client.get(url), "#alertrule_form") | {"channel": "pager"})
+
+    assert check_gists() == [(PAYMENT, CONTINUES)]
 
 
 def test_unconfirmed_letter_that_comes_back_after_the_end_is_named(settings, operator):

@@ -364,8 +364,8 @@ def test_overlapping_alert_rules_become_one(upgrade):
     ]
 
 
-def test_upgrade_announces_no_history(upgrade):
-    titles = upgrade.host.evaluate("""
+def test_upgrade_announces_no_history_but_the_letters_that_are_held_afterwards(upgrade):
+    notifications = upgrade.host.evaluate("""
         from deadletters.alerts.services import check_rules
         from deadletters.models import AlertRule
         from deadletters.triage.groups.refingerprint import update_groups
@@ -373,7 +373,9 @@ def test_upgrade_announces_no_history(upgrade):
         update_groups()
         AlertRule.objects.exclude(kind="incident").update(is_enabled=False)
         result = []
-        assert not check_rules(lambda _channel, notification: result.append(notification.title))[1]
+        assert not check_rules(lambda _channel, notification: result.append(notification.title + notification.body))[1]
     """)
 
-    assert titles == []
+    assert notifications
+    assert [text for text in notifications if "Incident" in text.partition("Rule:")[0]] == []
+    assert [text for text in notifications if "without success" not in text] == []
