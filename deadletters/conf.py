@@ -50,7 +50,7 @@ class Conf:
     """`{"decoder": dotted path}` with `content_type`, `source` or `type` patterns, and optionally a `version`."""
 
     links: Sequence[Mapping[str, str]] = ()
-    """URL templates for "code", "compare" and "issue", by source. `display.links` checks this and `subject_links`."""
+    """URL templates for code, issues, logs and traces, by source. `display.links` checks this and `subject_links`."""
 
     subject_links: Mapping[str, str] = field(default_factory=dict)
     """URL templates of the application's own pages, by subject type."""

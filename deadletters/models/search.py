@@ -22,7 +22,7 @@ class LetterSearchEntry(models.Model):
         has_secrets: False if the message has no masked value that an error could quote.
         errors: Otherwise, the letter's errors without those values, or None for each that quotes none. The keys are
             hashes; see `payloads.page_errors`. The field is None if masking has failed.
-        text: The error lines and the message type, folded for searching.
+        text: The error lines and the message type, folded for searching, and a word for each identifier in the headers.
         payload: The payload as JSON text, folded for searching.
         hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
         attributes: See `payloads.attributes`.

@@ -262,6 +262,7 @@ if DEMO:
         "code": _repository + "/blob/{build}/{path}#L{line}",
         "compare": _repository + "/compare/{previous}...{build}",
         "issue": _repository + "/issues/new?title={title}&body={body}",
+        "logs": "https://logs.example.com/search?query={id}&from={from}&to={to}",
     }
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})

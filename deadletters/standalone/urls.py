@@ -9,7 +9,8 @@ from deadletters.standalone import audited_admin
 from deadletters.standalone.accounts.views import admin_login
 from deadletters.standalone.demo.styleguide import styleguide
 
-admin.site.site_title = admin.site.site_header = "Deadletters administration"
+admin.site.site_title = admin.site.site_header = "Deadletters"
+admin.site.index_title = "Administration"
 admin.site.unregister(AuthToken)  # Its pages would create tokens that never expire, without an audit entry.
 audited_admin.register()
 

@@ -6,9 +6,15 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
+from tests.support.browser import find_accessibility_problems
 from tests.support.factories import PASSWORD, create_user
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+COLOURS = """[
+    getComputedStyle(document.querySelector("header")).backgroundColor,
+    getComputedStyle(document.querySelector(".brand .icon")).color,
+]"""
 
 
 @pytest.fixture
@@ -38,6 +44,23 @@ def test_operator_can_browse_every_model_and_edit_owners(open_page, rows):
     _assign(page, DeadLetter, rows)
     _assign(page, FailureGroup, rows)
     assert [action.after["owner"] for action in OperatorAction.objects.filter(reason="by hand")] == ["ann", "ann"]
+
+
+@pytest.mark.parametrize("theme", ["light", "dark"])
+def test_admin_has_the_dashboards_theme_and_leads_back(open_page, rows, theme):
+    create_user("root", is_staff=True, is_superuser=True)
+    page = open_page(color_scheme="dark" if theme == "light" else "light")
+    page.add_init_script(f"localStorage.setItem('deadletters-theme', '{theme}')")
+    sign_in(page, "root")
+
+    for url in (page.url, admin_url(DeadLetter, "changelist"), admin_url(DeadLetter, "change", rows[DeadLetter])):
+        page.goto(url)
+        assert [problem for problem in find_accessibility_problems(page) if "color-contrast" in problem] == []
+    background, accent = page.evaluate(COLOURS)
+    page.get_by_role("link", name="Back to the dashboard").click()
+
+    expect(page.get_by_role("link", name="Overview")).to_have_attribute("aria-current", "page")
+    assert page.evaluate(COLOURS) == [background, accent]
 
 
 def _assign(page, model, rows):

@@ -71,6 +71,39 @@ def test_copying_works_without_the_clipboard_api(open_page):
     assert page.evaluate("window.copied") == page.locator(".commands code").first.inner_text()
 
 
+def test_markdown_is_copied_without_the_clipboard_api(open_page):
+    letter = create_letter()
+    page = open_page()
+    page.add_init_script("Object.defineProperty(navigator, 'clipboard', {value: undefined})")
+    sign_in(page, "olga", letter.get_absolute_url())
+    page.evaluate("document.addEventListener('copy', () => { window.copied = document.activeElement.value })")
+
+    page.get_by_role("button", name="Copy as Markdown").click()
+
+    expect(page.locator(".toast")).to_be_visible()
+    assert page.evaluate("window.copied").startswith(f"{page.url}\n\n```\n")
+    expect(page.locator("#markdown")).to_be_hidden()
+
+
+def test_markdown_is_shown_if_it_cannot_be_copied(open_page):
+    page = open_page()
+    page.add_init_script("Object.defineProperty(navigator, 'clipboard', {}); document.execCommand = () => false")
+    sign_in(page, "olga", create_letter().get_absolute_url())
+
+    page.get_by_role("button", name="Copy as Markdown").click()
+
+    expect(page.locator("#markdown")).to_be_focused()
+
+
+def test_markdown_is_shown_without_javascript(open_page):
+    page = open_page(java_script_enabled=False)
+    sign_in(page, "olga", create_letter().get_absolute_url())
+
+    page.get_by_text("Show as Markdown").click()
+
+    expect(page.locator("#markdown")).to_be_visible()
+
+
 def test_printed_letter_has_its_content_and_no_controls(open_page):
     page = open_page()
     sign_in(page, "olga", create_letter(error="KeyError: postcode").get_absolute_url())

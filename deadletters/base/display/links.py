@@ -4,7 +4,7 @@ A template is trusted, and the values that fill it are not. Each function return
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from urllib.parse import quote
 
@@ -17,14 +17,24 @@ from queues.masking.text import MASK, mask_subject, mask_text
 MAX_URL_LENGTH = 4_000
 """Half of what common servers accept, because a redirect to a sign-in page encodes the URL again."""
 
-_PLACEHOLDERS = {  # The required and the optional ones.
+LOG_KINDS = ("logs", "trace")
+HEADER = "header:"
+"""The prefix of a placeholder that names a header."""
+
+_LOG_PLACEHOLDERS = ["id", "trace_id", f"{HEADER}NAME", "task", "source", "from", "to", "from_ms", "to_ms"]
+_PLACEHOLDERS: dict[str, tuple[list[str], list[str]]] = {  # The required and the optional ones.
     "code": (["path"], ["build", "line"]),
     "compare": (["previous", "build"], []),
     "issue": ([], ["title", "body"]),
+    "logs": ([], _LOG_PLACEHOLDERS),
+    "trace": ([], _LOG_PLACEHOLDERS),
     "subject": (["id"], []),
 }
-_KEYS = ("source", "type", "root", "code", "compare", "issue")
+_KEYS = ("source", "type", "root", "code", "compare", "issue", *LOG_KINDS)
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
+_LOG_PLACEHOLDER = re.compile(r"(\{[\w.:-]+\})")
+_LOG_VALUE = re.compile(r"[\w .:/=;,@+|-]{1,500}")
+"""A log viewer decodes a value into JSON and then into a query, where a quote or a backslash would change the query."""
 _ORIGIN = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:]+\])(?::\d{1,5})?(?=[/?#]|\Z)", re.IGNORECASE)
 _UNESCAPED = re.compile(r"[{}\\\s\x00-\x1f]|%(?![\da-fA-F]{2})")
 _REPLACED_TEXT = (MASK, ERASED, "… (truncated, ", "… (cut, ")
@@ -63,7 +73,11 @@ def _check_template(template: object, kind: str) -> str:
     if not isinstance(template, str) or not _ORIGIN.match(template):
         return "must start with http:// or https:// and a host without placeholders or credentials"
     required, optional = _PLACEHOLDERS[kind]
-    names = _PLACEHOLDER.findall(template)
+    if kind in LOG_KINDS:
+        template = _encode_literals(template)
+    names = [re.sub(f"^{HEADER}.+", f"{HEADER}NAME", name) for name in _PLACEHOLDER.findall(template)]
+    if kind in LOG_KINDS and not names:
+        return "must contain a placeholder, such as {id} or {trace_id}, whose braces are not percent-encoded"
     if unknown := [name for name in names if name not in required + optional]:
         return f"has the unknown placeholder {{{unknown[0]}}}. Use {{{'}, {'.join(required + optional)}}}"
     if missing := [name for name in required if name not in names]:
@@ -72,9 +86,17 @@ def _check_template(template: object, kind: str) -> str:
         return f"contains {match[0]!r}, which must be written as {quote(match[0])}"
     if kind == "issue" and "{" in template.partition("?")[0]:
         return "must have its placeholders in the query string"
-    if len(template) > MAX_URL_LENGTH // 4:
-        return f"must have at most {MAX_URL_LENGTH // 4:,} characters"
+    limit = MAX_URL_LENGTH // (2 if kind in LOG_KINDS else 4)
+    if len(template) > limit:
+        return f"must have at most {limit:,} characters"
     return ""
+
+
+def _encode_literals(template: str) -> str:
+    """Percent-encode the braces, quotes and spaces of the JSON or query around a log template's placeholders."""
+    parts = _LOG_PLACEHOLDER.split(template)
+    parts[::2] = [quote(part, safe="%/:?#[]@!$&'()*+,;=") for part in parts[::2]]
+    return "".join(parts)
 
 
 def get_templates(source: str, message_type: str) -> Mapping[str, str]:
@@ -108,6 +130,14 @@ def get_compare_url(templates: Mapping[str, str], previous: str, build: str) -> 
 def get_issue_url(templates: Mapping[str, str], title: str, body: str) -> str:
     """Return the URL of the tracker's form for a new issue, given masked texts."""
     return _fill(templates.get("issue", ""), title=title, body=body)
+
+
+def get_log_url(template: str, get_value: Callable[[str], str]) -> str:
+    """Return the URL of a letter's logs or trace, given a function that returns the value of a placeholder."""
+    template = _encode_literals(template)
+    values = {name: get_value(name) for name in _PLACEHOLDER.findall(template)}
+    is_safe = all(_LOG_VALUE.fullmatch(value) and mask_text(value) == value for value in values.values())
+    return _fill(template, **values) if is_safe else ""
 
 
 def get_subject_url(subject_type: str, subject_id: str) -> str:

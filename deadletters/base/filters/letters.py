@@ -165,7 +165,7 @@ class LetterFilter(TimeRangeFilter):
     searchable: str = term(
         ChoiceField(SEARCHABLE, label=_("Searchable"), help_text=_("Whether the whole payload can be searched"))
     )
-    q: str = term(TextField(label=_("Text"), help_text=_("Error text or an ID")))
+    q: str = term(TextField(label=_("Text"), help_text=_("Error text, or an ID such as a request ID")))
 
     title = _("Dead letters")
     unfiltered_title = _("All dead letters")
@@ -175,11 +175,6 @@ class LetterFilter(TimeRangeFilter):
     def reads_payloads(self) -> bool:
         """True if the filter reads the stored payload of each letter that the other terms select."""
         return bool(self.payload or self.attribute or self.searchable)
-
-    @property
-    def search_text(self) -> str:
-        """The text to search for in errors and types. It is empty if `q` is an ID."""
-        return "" if self.exact_id else self.q
 
     @property
     def names_secret(self) -> bool:

@@ -42,7 +42,7 @@ from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
 from queues.masking.quoted import Secrets
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
-VERSION = 6
+VERSION = 7
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
 MAX_JSON_LENGTH = 1024 * 1024

@@ -1,27 +1,21 @@
 """A group's links to the team's repository and tracker."""
 
-import re
 from datetime import timedelta
 from typing import Any
 
 from django.db.models import Min
 
 from deadletters.base.display import links
-from deadletters.base.labels import display_name, source_label
-from deadletters.common.text import escape_controls, excerpt_ends
-from deadletters.conf import conf
-from deadletters.contents.errors.error_lines import get_error_line
-from deadletters.contents.errors.tracebacks import PartKind, split_traceback
+from deadletters.base.labels import display_name
 from deadletters.models import DeadLetter, FailureGroup, Generation, GroupHour
 from deadletters.triage.groups.queries import sources
 from deadletters.triage.groups.queries.group_rows import GroupRow
+from deadletters.triage.letters import sharing
 from queues.conf import UNVERSIONED
-from queues.masking.text import mask_and_truncate
 
 MAX_SOURCES = 5
 MAX_TITLE_LENGTH = 120
-MAX_ERROR_LENGTH = 64_000
-EXCERPT_LENGTHS = (3_000, 2_400, 1_800, 1_200, 600, 300, 60)
+EXCERPT_LENGTHS = (sharing.EXCERPT_LENGTH, 2_400, 1_800, 1_200, 600, 300, 60)
 """The first of these with which the URL is short enough is used. A character takes up to 12 when it is encoded."""
 
 
@@ -69,23 +63,8 @@ def get_issue_url(group: FailureGroup, letter: DeadLetter, group_url: str) -> st
         return ""
     title = " ".join(f"{display_name(group.title)} in {display_name(letter.message_type)}".split())
     title = title[:MAX_TITLE_LENGTH].replace("@", "\N{FULLWIDTH COMMERCIAL AT}")
-    error = escape_controls(mask_and_truncate(letter.error_text or "", MAX_ERROR_LENGTH))
-    facts = {
-        "Error": get_error_line(error),
-        "Type": letter.message_type,
-        "Source": source_label(letter.source_table),
-        "Build": letter.generation,
-    }
-    lines = [f"{label}: {display_name(value)}" for label, value in facts.items() if value]
-    for exception in split_traceback(error, conf().in_app_paths):
-        if not exception.is_repeated:
-            lines.append("\nCaused by:" if exception.relation else "")
-        lines += [
-            part.text for part in exception.parts if part.kind in (PartKind.MESSAGE, PartKind.IN_APP, PartKind.TEXT)
-        ]
+    description = sharing.describe_failure(letter)
     for length in EXCERPT_LENGTHS:
-        # The text must not end its code block, or start a line with one of GitLab's quick actions, such as /close.
-        text = re.sub(r"(?m)^/", " /", excerpt_ends("\n".join(lines), length).replace("`", "'"))
-        if url := links.get_issue_url(templates, title, f"{group_url}\n\n```\n{text}\n```"):
+        if url := links.get_issue_url(templates, title, sharing.format_markdown(group_url, description, length)):
             return url
     return ""

@@ -11,6 +11,8 @@ import unicodedata
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
+from hashlib import blake2b
+from string import ascii_uppercase
 from typing import Any
 from uuid import UUID
 
@@ -22,6 +24,7 @@ from django.db.models.lookups import Exact
 from deadletters.common.text import escape_controls, make_storable
 from deadletters.contents.errors.error_lines import get_error_line, mask_error_line, mask_other_error_lines
 from deadletters.contents.payloads.attributes import ROOTS, extract_attributes
+from deadletters.contents.payloads.identifiers import find_identifiers
 from deadletters.contents.payloads.letters import get_view_version, mask_letter, read_letters
 from deadletters.contents.payloads.page_errors import index_errors
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
@@ -63,6 +66,15 @@ _MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
 def fold(text: str) -> str:
     """Return the form in which text is stored and searched: escaped as on a page, and without case."""
     return "".join(unicodedata.normalize("NFC", part) for part in _MARKS.split(escape_controls(text).casefold()))
+
+
+def encode_identifier(identifier: str) -> str:
+    """Return the word that stands for a normalized identifier in an entry's text: a hash of 12 capital letters.
+
+    Folded text has no capitals, so only the whole identifier matches, and "404" does not find every 130th trace ID.
+    The word also adds fewer and rarer trigrams to the index than hexadecimal digits would.
+    """
+    return "".join(ascii_uppercase[byte % 26] for byte in blake2b(identifier.encode(), digest_size=12).digest())
 
 
 def get_current_entries() -> QuerySet[LetterSearchEntry]:
@@ -199,6 +211,7 @@ def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
     error, payload = view.error or "", view.payload
     lines = [mask_error_line(error), *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
     lines.append(mask_and_truncate(letter.message_type, MAX_INDEXED_LENGTH))
+    text = fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines)))
     attributes = extract_attributes(payload, view.metadata, view.parameters)
     task = describe_task(letter.message_type, view)
     texts = [payload.text, ", ".join(task.parts)] if task else [payload.text]
@@ -208,7 +221,7 @@ def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
         error_line=get_error_line(view.error),
         has_secrets=view.secrets.has_decoder_error or not view.secrets.is_empty,
         errors=index_errors(letter, view.secrets),
-        text=fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines))),
+        text="\n".join([text, *map(encode_identifier, find_identifiers(view.metadata))]),
         payload="" if payload.is_hidden else fold("\n".join(texts)),
         hidden_reason=make_storable(payload.hidden_reason),
         attributes=sorted(attributes),

@@ -39,10 +39,17 @@ async function writeToClipboard(text) {
 }
 
 async function copy(button) {
-  const isCopied = await writeToClipboard(button.dataset.copy);
+  const field = button.dataset.copyFrom && document.getElementById(button.dataset.copyFrom);
+  const isCopied = await writeToClipboard(field ? field.value : button.dataset.copy);
   button.focus();
   if (!isCopied) {
-    if (button.previousElementSibling) selectText(button.previousElementSibling);
+    if (field) {
+      field.closest("details").open = true;
+      field.focus();
+      field.select();
+    } else if (button.previousElementSibling) {
+      selectText(button.previousElementSibling);
+    }
     toast(strings.copyManually);
     return;
   }
@@ -52,6 +59,6 @@ async function copy(button) {
 }
 
 document.addEventListener("click", (event) => {
-  const button = event.target.closest("[data-copy]");
+  const button = event.target.closest("[data-copy], [data-copy-from]");
   if (button) copy(button);
 });

@@ -43,6 +43,18 @@ def test_documented_settings_serve_the_dashboard(host):
 
 
 @pytest.mark.slow
+def test_admin_keeps_its_own_look(host):
+    result = host.evaluate("""
+        client = sign_in()
+        result = [client.get(url, follow=True).text for url in ("/admin/", "/admin/deadletters/deadletter/")]
+    """)
+
+    for html in result:
+        assert "Django administration" in html
+        assert "deadletters/css/" not in html
+
+
+@pytest.mark.slow
 def test_beat_polls_without_django_celery_beat(host):
     host.append("shop/handlers.py", FAILING_HANDLER)
     host.evaluate("""

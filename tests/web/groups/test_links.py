@@ -200,7 +200,7 @@ def test_issue_is_masked_quoted_and_bounded(page, filler):
     error = build_error("/app/shop/pay.py", "/site-packages/lib.py", message=message)
     create_letter(error=error, message_type=f"@all {SECRET} {filler[:200]}", generation=SECRET)
 
-    (url,) = get_links(open_group(page), "#group-links .button")
+    (url,) = get_links(open_group(page), "#group-links a.button")
 
     query = parse_qs(urlsplit(url).query)
     (title,), (body,) = query.pop("title"), query.pop("body")

@@ -71,7 +71,15 @@ def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
 def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     """Return a partial, read-only copy of a letter that illustrates a group, or None if it has been purged."""
     letters = DeadLetter.objects.filter(pk__in=[letter_id])
-    fields = ("dead_letter_id", "source_table", "message_type", "generation", "cause", "source_reason")
+    fields = (
+        "dead_letter_id",
+        "source_table",
+        "message_type",
+        "generation",
+        "cause",
+        "source_reason",
+        "dead_lettered_at",
+    )
     row = letters.values(*fields, error=ERROR_START).first()
     if row is None:
         return None

@@ -50,7 +50,8 @@ def count_letters(
     if stored_count := read_counters(filters):
         return stored_count
     querysets = querysets or listing.get_querysets(filters, now)
-    cap = listing.SEARCH_COUNT_CAP if filters.search_text or filters.reads_payloads else listing.COUNT_CAP
+    is_search = (filters.q and not filters.exact_id) or filters.reads_payloads
+    cap = listing.SEARCH_COUNT_CAP if is_search else listing.COUNT_CAP
     if listing.requires_scan(filters) and not exactly:
         return _count_by_scan(querysets, cap)
 

@@ -5,7 +5,7 @@ select, until a deadline. The remaining filters (see `requires_scan`) are checke
 page reports what it has skipped.
 
 A filter yields a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so that
-PostgreSQL can read each in index order instead of sorting the whole group.
+PostgreSQL can read each in index order instead of sorting the whole group. A UUID has a second for the headers.
 """
 
 import time
@@ -141,7 +141,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
     """Return why a search cannot read every letter that the other terms select."""
     skipped = []
-    if (filters.reads_payloads or filters.search_text) and _exists(_get_unindexed(filters, now)):
+    if (filters.reads_payloads or filters.q) and _exists(_get_unindexed(filters, now)):
         skipped.append(Omission.INDEX)
     if filters.reads_payloads and not filters.searchable:
         unsearchable = select_matching(replace(filters, searchable="no"), now=now, include_recovered=True)
@@ -204,7 +204,8 @@ def select_for_action(
     Raises:
         ValidationError: The filter searches letters that are not indexed yet, or payloads that are hidden or too large.
     """
-    if not (filters.reads_payloads or filters.search_text):
+    text = _get_search_text(filters)
+    if not (filters.reads_payloads or text):
         return select_matching(filters, now=now, include_recovered=include_recovered)
     stale = _get_unindexed(filters, now, include_recovered=include_recovered)
     stale_ids = [pk for letters in stale for pk in letters.values_list("pk", flat=True)[: MAX_UNINDEXED + 1]]
@@ -218,8 +219,8 @@ def select_for_action(
     def select(terms: LetterFilter) -> list[QuerySet[DeadLetter]]:
         indexed = select_matching(terms, now=now, include_recovered=include_recovered)
         querysets = [letters.exclude(pk__in=stale_ids) for letters in indexed]
-        if matched_ids := [entry.pk for entry in entries if _match_entry(entry, terms)]:
-            others = select_matching(_without_search(terms), now=now, include_recovered=include_recovered)
+        if matched_ids := [entry.pk for entry in entries if _match_entry(entry, terms, text)]:
+            others = select_matching(_without_search(terms, text), now=now, include_recovered=include_recovered)
             querysets += [letters.filter(pk__in=matched_ids) for letters in others]
         return querysets
 
@@ -366,10 +367,10 @@ def _apply_indexed_filters(
             subject_key=get_subject_key(subject_type, subject_id), type=subject_type, id=subject_id
         )
         letters = letters.filter(pk__in=subjects.values("dead_letter_id"))
-    letters = _apply_indexed_search(letters, filters)
+    querysets = _apply_indexed_search(letters, filters)
     if filters.group_id is None:
-        return [letters]
-    return _split_by_fingerprint(letters, filters.group_id)
+        return querysets
+    return [part for letters in querysets for part in _split_by_fingerprint(letters, filters.group_id)]
 
 
 def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequence[QuerySet[DeadLetter]]:
@@ -382,14 +383,22 @@ def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequ
     ] or [letters.none()]
 
 
-def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
-    """Filter by the search term if it is an ID or can use the text index."""
+def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> list[QuerySet[DeadLetter]]:
+    """Filter by the search term if it is an ID or can use the text index. The querysets are disjoint."""
+    if uuid := filters.exact_id:
+        has_id = _match_id(uuid)
+        return [letters.filter(has_id), text_search.filter_letters(letters.exclude(has_id), str(uuid))]
+    return [text_search.filter_letters(letters, filters.q) if text_search.can_use_index(filters.q) else letters]
+
+
+def _match_id(uuid: UUID) -> Q:
+    return Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid)
+
+
+def _get_search_text(filters: LetterFilter) -> str:
+    """Return the term that has to wait for the index, or "". The ID of a letter, message or stream does not."""
     uuid = filters.exact_id
-    if uuid is not None:
-        return letters.filter(Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid))
-    if text_search.can_use_index(filters.q):
-        return text_search.filter_letters(letters, filters.q)
-    return letters
+    return "" if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists() else filters.q
 
 
 def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
@@ -400,12 +409,12 @@ def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) ->
     return letters.filter(_get_unindexed_condition(filters))
 
 
-def _without_search(filters: LetterFilter) -> LetterFilter:
-    return replace(filters, payload="", attribute="", searchable="", q="" if filters.search_text else filters.q)
+def _without_search(filters: LetterFilter, text: str) -> LetterFilter:
+    return replace(filters, payload="", attribute="", searchable="", q="" if text else filters.q)
 
 
-def _match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
-    has_text = search.fold(filters.search_text) in (entry.text or "")
+def _match_entry(entry: LetterSearchEntry, filters: LetterFilter, text: str) -> bool:
+    has_text = any(needle in (entry.text or "") for needle in text_search.get_needles(text))
     return has_text and (not filters.reads_payloads or payload_search.match_entry(entry, filters))
 
 
@@ -415,7 +424,10 @@ def _get_unindexed(
     """Return the letters that the other terms select, but that a search cannot read yet."""
     if not search.has_stale_rows(LetterSearchEntry):
         return []
-    querysets = select_matching(_without_search(filters), now=now, include_recovered=include_recovered)
+    text = _get_search_text(filters)
+    if not (filters.reads_payloads or text):
+        return []
+    querysets = select_matching(_without_search(filters, text), now=now, include_recovered=include_recovered)
     return [letters.filter(pk__in=search.get_stale(LetterSearchEntry).values("pk")) for letters in querysets]
 
 

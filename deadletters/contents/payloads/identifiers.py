@@ -1,0 +1,123 @@
+"""The identifiers that logging and tracing libraries put in a message's headers.
+
+They are read from the masked metadata, so a masked value can be neither found nor put in a link.
+"""
+
+import json
+import re
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+from urllib.parse import unquote
+
+from deadletters.common.json_text import RawJSON
+from queues.masking.documents import MaskedJSON
+from queues.masking.text import MASK
+
+MAX_IDENTIFIERS = 40
+MAX_VALUES = 500
+"""The headers, and values inside them, that are read. Those that are nested least come first."""
+MAX_VALUE_LENGTH = 1_000
+MAX_PATH_LENGTH = 200
+
+_OWN_KEYS = ("parameters", "stream")
+_TYPE_TAGS = ("$bytes", "$uuid")  # See `typed_json`.
+_IDENTIFIER = re.compile(r"(?!\d{,7}\Z|\d{4}-\d\d-\d\d(?:T|\Z))(?=\D*\d|[\w-]{16})[!-~]{6,200}", re.ASCII)
+"""One word with a digit, or a long one. Dates and short numbers, such as offsets, would match by chance."""
+_PARTS = (
+    re.compile(r"[^\s,;=:/|]+"),
+    re.compile(r"[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|[\da-f]{8}-[\da-f]{24}|[\da-f]{16,}", re.IGNORECASE),
+)
+"""Find the fields of a compound value, and the UUIDs, X-Ray IDs and hexadecimal IDs in it."""
+_HEXADECIMAL = re.compile(r"[\da-f-]{14,}")
+
+_TRACE_FORMATS = {
+    "traceparent": r"[\da-f]{2}-([\da-f]{32})-",
+    "b3": r"([\da-f]{16,32})-",
+    "x-b3-traceid": r"([\da-f]{16,32})\Z",
+    "uber-trace-id": r"([\da-f]{1,32})(?::|%3A)",
+    "sentry-trace": r"([\da-f]{32})",
+    "x-datadog-trace-id": r"(\d{1,20})\Z",
+    "x-amzn-trace-id": r".*?\bRoot=([\da-f-]{35})",
+    "awstraceheader": r".*?\bRoot=([\da-f-]{35})",
+    "trace_id": r"([\w-]+)\Z",
+}
+"""Where each propagation format has the trace ID, by header name and in order of preference."""
+
+
+def list_headers(metadata: MaskedJSON) -> list[tuple[str, str]]:
+    """Return the path and text of each header or property that has nothing masked, such as `("headers.a.b", "1")`."""
+    root = metadata.value if isinstance(metadata.value, dict) else {}
+    # jsonb orders keys by their length, so "headers" precedes "properties".
+    pending: deque[tuple[str, Any]] = deque(item for item in root.items() if item[0] not in _OWN_KEYS)
+    headers = []
+    for _ in range(MAX_VALUES):
+        if not pending:
+            break
+        path, value = pending.popleft()
+        value = _unwrap(value)
+        if isinstance(value, dict):
+            pending += ((f"{path}.{key}"[-MAX_PATH_LENGTH:], item) for key, item in value.items())
+        elif isinstance(value, list):
+            pending += ((path, item) for item in value)
+        elif isinstance(value, str) and len(value) <= MAX_VALUE_LENGTH and MASK not in value:
+            headers.append((path, value))
+    return headers
+
+
+def _unwrap(value: Any) -> Any:
+    """Return bytes, UUIDs and numbers as text, and JSON text, as Datadog writes it for SQS, as an object."""
+    if isinstance(value, dict) and len(value) == 1 and next(iter(value)) in _TYPE_TAGS:
+        (value,) = value.values()
+    if isinstance(value, str) and value.startswith("{") and len(value) <= MAX_VALUE_LENGTH:
+        with suppress(ValueError, RecursionError):
+            return json.loads(value, parse_int=str)
+    if isinstance(value, RawJSON):
+        return value.text
+    return str(value) if type(value) is int else value
+
+
+def get_header(headers: list[tuple[str, str]], name: str) -> str:
+    """Return the first of `list_headers` whose path ends with a name such as "b" or "a.b", in any case, or ""."""
+    return next((value for path, value in headers if f".{path}".lower().endswith(f".{name.lower()}")), "")
+
+
+def get_trace_id(headers: list[tuple[str, str]]) -> str:
+    """Return the trace ID in the result of `list_headers`, or ""."""
+    for name, pattern in _TRACE_FORMATS.items():
+        if match := re.match(pattern, get_header(headers, name), re.IGNORECASE):
+            return match[1]
+    return ""
+
+
+def find_identifiers(metadata: MaskedJSON) -> list[str]:
+    """Return up to `MAX_IDENTIFIERS` normalized identifiers: the trace ID, whole values, and then their parts."""
+    identifiers: dict[str, None] = {}
+    for candidate in _iter_candidates(list_headers(metadata)):
+        if identifier := normalize_identifier(candidate):
+            identifiers[identifier] = None
+            if len(identifiers) == MAX_IDENTIFIERS:
+                break
+    return list(identifiers)
+
+
+def _iter_candidates(headers: list[tuple[str, str]]) -> Iterator[str]:
+    # A value with several spaces is prose, such as an error that a consumer has recorded.
+    values = [value for _path, value in headers if value.count(" ") <= 2]
+    yield get_trace_id(headers)
+    yield from values
+    for value in values:
+        for pattern in _PARTS:
+            yield from pattern.findall(unquote(value))
+
+
+def normalize_identifier(text: str) -> str:
+    """Return the form in which identifiers are compared, or "" if the text does not look like one.
+
+    Logs and headers differ in case, and in whether a hexadecimal ID has hyphens and leading zeros.
+    """
+    if not _IDENTIFIER.fullmatch(text):
+        return ""
+    text = text.lower()
+    return text.replace("-", "").lstrip("0") if _HEXADECIMAL.fullmatch(text) else text

@@ -1,0 +1,17 @@
+"""Tags that take a letter to its logs, a ticket or a chat."""
+
+from django import template
+
+from deadletters.conf import conf
+from deadletters.models import DeadLetter, FailureGroup
+from deadletters.triage.letters import sharing
+
+register = template.Library()
+register.simple_tag(sharing.get_log_urls)
+
+
+@register.simple_tag(takes_context=True)
+def failure_markdown(context: template.RequestContext, letter: DeadLetter, target: DeadLetter | FailureGroup) -> str:
+    """Return a letter's masked failure as Markdown, with the URL of the letter or of its group."""
+    url = (conf().base_url or context.request.build_absolute_uri("/")).rstrip("/") + target.get_absolute_url()
+    return sharing.format_markdown(url, sharing.describe_failure(letter))

@@ -1,0 +1,78 @@
+"""Take a letter elsewhere: to its logs and trace, or as Markdown to a ticket or a chat."""
+
+import re
+from contextlib import suppress
+from datetime import UTC, timedelta
+
+from deadletters.base.display import links
+from deadletters.base.labels import display_name, source_label
+from deadletters.common.text import escape_controls, excerpt_ends
+from deadletters.conf import conf
+from deadletters.contents.errors.error_lines import get_error_line
+from deadletters.contents.errors.tracebacks import PartKind, split_traceback
+from deadletters.contents.payloads import identifiers
+from deadletters.contents.payloads.letters import mask_letter
+from deadletters.models import DeadLetter
+from queues.core.sources import SHORT_NAMES
+from queues.masking.text import mask_and_truncate
+
+MAX_ERROR_LENGTH = 64_000
+EXCERPT_LENGTH = 3_000
+LOGS_BEFORE = timedelta(hours=1)
+LOGS_AFTER = timedelta(minutes=5)
+
+
+def get_log_urls(letter: DeadLetter) -> dict[str, str]:
+    """Return the URL for each of `links.LOG_KINDS` that has a link, for a letter from `get_letter`."""
+    templates = links.get_templates(letter.source_table, letter.message_type)
+    if not (kinds := [kind for kind in links.LOG_KINDS if kind in templates]):
+        return {}
+    headers = identifiers.list_headers(mask_letter(letter).metadata)
+    values = {
+        "id": str((letter.origin or {}).get("identity") or letter.source_id),
+        "trace_id": identifiers.get_trace_id(headers),
+        "task": letter.message_type,
+        "source": SHORT_NAMES.get(letter.source_table, letter.source_table),
+    }
+    with suppress(OverflowError):  # Any SQL client may have written the times.
+        start = (letter.first_dead_lettered_at or letter.dead_lettered_at) - LOGS_BEFORE
+        for name, time in {"from": start, "to": letter.dead_lettered_at + LOGS_AFTER}.items():
+            values[name] = f"{time.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+            values[f"{name}_ms"] = str(int(time.timestamp()) * 1000)
+
+    def get_value(name: str) -> str:
+        if name.startswith(links.HEADER):
+            return identifiers.get_header(headers, name.removeprefix(links.HEADER))
+        return values.get(name, "")
+
+    return {kind: url for kind in kinds if (url := links.get_log_url(templates[kind], get_value))}
+
+
+def describe_failure(letter: DeadLetter) -> str:
+    """Return a letter's masked facts and error, without library frames. Its `error_text` must quote no secrets."""
+    error = escape_controls(mask_and_truncate(letter.error_text or "", MAX_ERROR_LENGTH))
+    facts = {
+        "Error": get_error_line(error),
+        "Task": letter.message_type,
+        "Source": source_label(letter.source_table),
+        "Failed": f"{letter.dead_lettered_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC",
+        "Build": letter.generation,
+    }
+    lines = [f"{label}: {display_name(value)}" for label, value in facts.items() if value]
+    if error.strip() == facts["Error"]:
+        return "\n".join(lines)
+    for exception in split_traceback(error, conf().in_app_paths):
+        if not exception.is_repeated:
+            lines.append("\nCaused by:" if exception.relation else "")
+        lines += [
+            part.text for part in exception.parts if part.kind in (PartKind.MESSAGE, PartKind.IN_APP, PartKind.TEXT)
+        ]
+    return "\n".join(lines)
+
+
+def format_markdown(url: str, description: str, length: int = EXCERPT_LENGTH) -> str:
+    """Return a page's URL and a code block with about `length` characters of the result of `describe_failure`."""
+    # The text must not end its code block, or start a line with one of GitLab's quick actions, such as /close.
+    text = "\n".join(excerpt_ends(description, length).replace("`", "'").splitlines())
+    text = re.sub(r"(?m)^/", " /", text)
+    return f"{url}\n\n```\n{text}\n```"
