@@ -12,6 +12,7 @@ PHONE = {"width": 390, "height": 844}
 AXE_OPTIONS = {
     "runOnly": ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"],
     "resultTypes": ["violations"],
+    "preload": False,  # axe would copy the admin's imported style sheets into inline ones, which the CSP refuses.
 }
 FIND_OVERFLOW = """
     document.documentElement.scrollWidth <= innerWidth ? [] : [...document.querySelectorAll("body *")]

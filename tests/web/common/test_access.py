@@ -21,7 +21,7 @@ def test_viewer_sees_no_action_fields(signed_in, viewer, name):
     response = signed_in(viewer).get(get_url(name))
 
     assert response.status_code == 200
-    assert not select(response, "textarea, [name=decision], [name=owner], [name=canary]")
+    assert not select(response, "textarea:not([readonly]), [name=decision], [name=owner], [name=canary]")
 
 
 def test_anonymous_post_stores_nothing(client):

@@ -40,7 +40,12 @@ def test_htmx_action_refreshes_everything_but_the_notes(page):
     response = submit(page, "letter_recover", create_letter(), headers=HTMX)
 
     assert select(response, "#state .state-recovering")
-    assert {part["id"] for part in select(response, "[hx-swap-oob]")} == {"letter-contents", "details", "timeline"}
+    assert {part["id"] for part in select(response, "[hx-swap-oob]")} == {
+        "letter-contents",
+        "sharing",
+        "details",
+        "timeline",
+    }
     assert not select(response, "html, #notes")
 
 
