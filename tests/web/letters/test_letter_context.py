@@ -247,7 +247,8 @@ def test_identical_attempts_are_collapsed(page):
     response = open_letter(page, letter)
 
     assert [len(select(event, ".attempts p")) for event in select(response, ".timeline > li")] == [0, 3, 2]
-    assert get_text(response, "main").count("KeyError: sku") == get_text(response, "main").count("OSError: disk") == 1
+    text = get_text(response, "main").replace(get_text(response, "#markdown"), "")
+    assert text.count("KeyError: sku") == text.count("OSError: disk") == 1
 
 
 def test_timeline_pages_contain_every_attempt_once(page):
