@@ -351,6 +351,10 @@ def _describe_group(
 def name_error(group: FailureGroup, tasks: Sequence[str]) -> str:
     """Return "TITLE in TASKS", masked. Put it after ": ", because erasure looks for a title between that and " in "."""
     refresh(group)  # Unlike a page, a notification cannot be reloaded once the group has been indexed.
+    return f"{(group.title or 'An error').removesuffix('.')} in {name_tasks(tasks)}"
+
+
+def name_tasks(tasks: Sequence[str]) -> str:
+    """Return the first few tasks, masked."""
     tasks = list(dict.fromkeys(tasks))
-    listed = ", ".join(map(mask_text, tasks[:MAX_NAMES])) + (" and other tasks" if tasks[MAX_NAMES:] else "")
-    return f"{(group.title or 'An error').removesuffix('.')} in {listed}"
+    return ", ".join(map(mask_text, tasks[:MAX_NAMES])) + (" and other tasks" if tasks[MAX_NAMES:] else "")

@@ -148,7 +148,7 @@ ACTIONS = {
     "run_wait_failed": (gettext_lazy("Stop waiting"), gettext_lazy("Stopped waiting for the error to clear")),
     "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
     "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),
-    "dead_letter": (gettext_lazy("Dead-letter"), gettext_lazy("Dead-lettered the message")),
+    "dead_letter": (gettext_lazy("Dead-letter"), gettext_lazy("Moved the message to the dead letters")),
     "unblock_stream": (gettext_lazy("Unblock stream"), gettext_lazy("Unblocked the stream")),
     "pause": (gettext_lazy("Pause queue"), gettext_lazy("Paused %(pause_target)s")),
     "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
@@ -164,8 +164,8 @@ ACTIONS = {
 _CANCELLATION = ("withdrawn", "too_late", "has_more")
 _WITH_COUNTS = ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload", "retire_subscription")
 _FIELD_LABELS = {
-    "operator_disposition": gettext_lazy("decision"),
-    "fixed_in_generation": gettext_lazy("fixed in build"),
+    "operator_disposition": gettext_lazy("requested"),
+    "fixed_in_generation": gettext_lazy("resolved in build"),
     "muted_until_generation": gettext_lazy("muted until build"),
     "perspective": gettext_lazy("perspective"),
     "type": gettext_lazy("type"),
@@ -236,8 +236,10 @@ def describe(action: OperatorAction) -> str:
 
 
 def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
-    changes = [f"{each.label}: {each.before or '–'} → {each.after}" for each in get_changes(action, _CANCELLATION)]
-    summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the decision")
+    # A new status implies the request that led to it.
+    hidden = (*_CANCELLATION, "operator_disposition") if "recovery_status" in after else _CANCELLATION
+    changes = [f"{each.label}: {each.before or '–'} → {each.after}" for each in get_changes(action, hidden)]
+    summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the request")
     return ", ".join([summary, *_format_counts(after)])
 
 
@@ -296,10 +298,10 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
     formats = {
         "letters": ngettext("%(count)s letter", "%(count)s letters", counts["letters"]),
         "to_skip": _("%(count)s to be skipped"),
-        "canary": _("canary of %(count)s"),
+        "canary": ngettext("%(count)s canary", "%(count)s canaries", counts["canary"]),
         "not_sent": _("%(count)s not sent"),
-        "withdrawn": ngettext("%(count)s recovery withdrawn", "%(count)s recoveries withdrawn", counts["withdrawn"]),
-        "too_late": _("%(count)s too late to withdraw"),
+        "withdrawn": ngettext("%(count)s recovery cancelled", "%(count)s recoveries cancelled", counts["withdrawn"]),
+        "too_late": _("%(count)s too late to cancel"),
         "bytes": ngettext("%(count)s byte", "%(count)s bytes", counts["bytes"]),
     }
     return [text % {"count": f"{counts[name]:,}"} for name, text in formats.items() if counts[name] > 0]

@@ -57,7 +57,7 @@ _OTHER_CODES = {
     gettext_noop("muted"),
     # Dispositions, and reasons for skipping a letter
     gettext_noop("none"),
-    gettext_noop("retry now"),
+    gettext_noop("recover"),
     gettext_noop("hold"),
     gettext_noop("give up"),
     gettext_noop("release"),
@@ -81,7 +81,7 @@ _OTHER_CODES = {
     gettext_noop("terminal"),
     gettext_noop("delay cap"),
     gettext_noop("worker lost"),
-    gettext_noop("no handler"),
+    gettext_noop("unknown task"),
     gettext_noop("unreadable"),
     gettext_noop("imported"),
     gettext_noop("operator"),
@@ -177,7 +177,7 @@ _OTHER_CODES = {
 }
 
 # Stored names whose words mean something else on the dashboard.
-_RENAMED = {"reason": "comment", "held_by": "blocked by"}
+_RENAMED = {"reason": "comment", "held_by": "blocked by", "no_handler": "unknown task", "retry_now": "recover"}
 
 MAX_NAME = 600
 """Characters shown of a message type, build, subject or similar name."""

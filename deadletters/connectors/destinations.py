@@ -170,7 +170,7 @@ def get_notices(letter: DeadLetter) -> list[str]:
     try:
         if connector.find_unconsumed([letter.destination]):
             notices.append(
-                _("Nobody consumes the queue “%(queue)s”. Start a consumer. Hold withdraws a recovery that is unsent.")
+                _("Nobody consumes the queue “%(queue)s”. Start a consumer. Hold cancels a recovery that is unsent.")
                 if is_recovering
                 else _("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination.")
             )

@@ -79,7 +79,7 @@ class Cancellation:
         """Return translated sentences with the counts, or "" if no letter was recovering."""
         sentences = []
         if count := len(self.withdrawn):
-            text = ngettext("Withdrew %(count)s recovery.", "Withdrew %(count)s recoveries.", count)
+            text = ngettext("Cancelled %(count)s recovery.", "Cancelled %(count)s recoveries.", count)
             sentences.append(text % {"count": f"{count:,}"})
         if count := len(self.too_late):
             text = ngettext(
@@ -89,7 +89,7 @@ class Cancellation:
             )
             sentences.append(text % {"count": f"{count:,}"})
         if self.has_more:
-            sentences.append(_("More recoveries remain, and have not been withdrawn yet."))
+            sentences.append(_("More recoveries remain, and have not been cancelled yet."))
         return " ".join(sentences)
 
 

@@ -130,7 +130,7 @@ class Decision(StrEnum):
 
     # Recovering.
     AWAITS_ETA = "awaits_eta", _AUTOMATIC, _("The recovery waits for the time that the task’s sender chose.")
-    QUEUED = "queued", _AUTOMATIC, _("The recovery is queued for a worker.")
+    QUEUED = "queued", _AUTOMATIC, _("The recovery is queued until a worker of its source takes it.")
     SENT = "sent", _AUTOMATIC, _("The recovery has been sent, and its result has yet to arrive.")
     DELAYED = "delayed", _AUTOMATIC, _("The task has postponed itself, and runs again when it is due.")
     RETRYING = "retrying", _AUTOMATIC, _("The task failed during its recovery, and is using its own retries.")

@@ -26,10 +26,10 @@ class GroupState(models.TextChoices):
     """The triage state of a group. `REGRESSED` means that the error recurred after it was fixed or resolved."""
 
     NEW = "new", gettext_lazy("New")
-    ONGOING = "ongoing", gettext_lazy("Ongoing")
-    REGRESSED = "regressed", gettext_lazy("Regressed")
+    ONGOING = "ongoing", gettext_lazy("None")
+    REGRESSED = "regressed", gettext_lazy("Regression")
     HELD = "held", gettext_lazy("Held")
-    FIXED = "fixed", gettext_lazy("Fixed in a build")
+    FIXED = "fixed", gettext_lazy("Resolved in a build")
     RESOLVED = "resolved", gettext_lazy("Resolved")
 
 
@@ -305,8 +305,24 @@ class HourlyTotal(models.Model):
         required_db_vendor = "postgresql"
 
 
+class GroupMinute(models.Model):
+    """Like `GroupHour`, by minute. Kept for 25 hours."""
+
+    pk = models.CompositePrimaryKey("fingerprint", "version", "minute", "generation", "source_table")
+    fingerprint = models.CharField(max_length=16)
+    version = models.SmallIntegerField()
+    minute = models.DateTimeField()
+    generation = models.TextField()
+    source_table = models.TextField()
+    occurrence_count = models.IntegerField()
+
+    class Meta:
+        db_table = "deadletters_group_minutes"
+        required_db_vendor = "postgresql"
+
+
 class MinuteTotal(models.Model):
-    """The number of dead-letterings by minute, generation and source, for the overview. Kept for two hours."""
+    """`GroupMinute` summed over all fingerprints."""
 
     pk = models.CompositePrimaryKey("minute", "generation", "source_table")
     minute = models.DateTimeField()

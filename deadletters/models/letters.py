@@ -53,7 +53,7 @@ class RecoveryStatus(models.IntegerChoices):
     HELD = 2, gettext_lazy("Held")
     RECOVERED = 3, gettext_lazy("Recovered")
     PERMANENTLY_FAILED = 4, gettext_lazy("Given up")
-    REDELIVERED = 5, gettext_lazy("Redelivered (unconfirmed)")
+    REDELIVERED = 5, gettext_lazy("Unconfirmed")
 
 
 HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
@@ -64,7 +64,7 @@ class Disposition(models.IntegerChoices):
     """An operator's decision about a letter or group. It overrides the recovery policies."""
 
     NONE = 0, gettext_lazy("None")
-    RETRY_NOW = 1, gettext_lazy("Retry now")
+    RETRY_NOW = 1, gettext_lazy("Recover")
     HOLD_INDEFINITELY = 2, gettext_lazy("Hold")
     MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
 
@@ -73,10 +73,10 @@ class HoldReason(models.TextChoices):
     """Why the system holds a letter. Of two reasons that apply, a letter keeps the one that comes first here."""
 
     RESTORED = "restored", gettext_lazy("Database restored")
-    INSPECT = "inspect", gettext_lazy("Needs inspection")
+    INSPECT = "inspect", gettext_lazy("Work may be done")
     REFUSED = "refused", gettext_lazy("Recovery refused")
     NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
-    NO_OUTCOME = "no_outcome", gettext_lazy("No outcome")
+    NO_OUTCOME = "no_outcome", gettext_lazy("No result")
     EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
 
 
@@ -548,13 +548,13 @@ class RecoveryOutcome(models.TextChoices):
     """How a recovery ended."""
 
     RECOVERED = "recovered", gettext_lazy("Recovered")
-    REDELIVERED = "redelivered", gettext_lazy("Redelivered (unconfirmed)")
+    REDELIVERED = "redelivered", gettext_lazy("Unconfirmed")
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     TIMED_OUT = "timed_out", gettext_lazy("Timed out")
     SKIPPED = "skipped", gettext_lazy("Skipped")
     REFUSED = "refused", gettext_lazy("Not completed")
-    WITHDRAWN = "withdrawn", gettext_lazy("Withdrawn")
+    WITHDRAWN = "withdrawn", gettext_lazy("Cancelled")
 
 
 class Occurrence(models.Model):
@@ -615,7 +615,7 @@ class Occurrence(models.Model):
             ),
         ]
         indexes = [
-            # For the recovery success rate on the overview.
+            # For the recently recovered letters on the overview.
             models.Index(
                 name="deadletters_occurrences_ended",
                 fields=["-recovery_ended_at"],

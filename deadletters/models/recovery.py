@@ -138,8 +138,8 @@ class RunKind(models.TextChoices):
     """The trigger of a recovery run."""
 
     MANUAL = "manual", gettext_lazy("Manual")
-    SCHEDULE = "schedule", gettext_lazy("Scheduled")
-    BUILD_RETRY = "build_retry", gettext_lazy("Build retry")
+    SCHEDULE = "schedule", gettext_lazy("Automatic")
+    BUILD_RETRY = "build_retry", gettext_lazy("After a new build")
 
 
 class RunState(models.TextChoices):
@@ -358,9 +358,9 @@ class ItemState(models.TextChoices):
     """The state of one letter in a run. A late outcome can replace `REDELIVERED` and `TIMED_OUT`."""
 
     WAITING = "waiting", gettext_lazy("Waiting")
-    SENT = "sent", gettext_lazy("Sent")
+    SENT = "sent", gettext_lazy("Recovering")
     RECOVERED = "recovered", gettext_lazy("Recovered")
-    REDELIVERED = "redelivered", gettext_lazy("Redelivered (unconfirmed)")
+    REDELIVERED = "redelivered", gettext_lazy("Unconfirmed")
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     SKIPPED = "skipped", gettext_lazy("Skipped")

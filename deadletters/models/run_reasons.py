@@ -21,7 +21,7 @@ class StopReason(models.TextChoices):
     CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
     ERROR_DID_NOT_CLEAR = "error_did_not_clear", _("stopped automatically: its time to wait has ended")
     DISPATCH_FAILED = "dispatch_failed", _("stopped automatically after repeated %(error)s; see the worker's log")
-    INVALID_PLAN = "invalid_plan", _("invalid plan: %(error)s")
+    INVALID_PLAN = "invalid_plan", _("invalid options: %(error)s")
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
     SNAPSHOT_TIMEOUT = "snapshot_timeout", _("selecting the letters took longer than %(seconds)s seconds")
     TOO_MANY_LETTERS = "too_many_letters", _("more than %(limit)s letters match; use a narrower filter")
@@ -34,7 +34,7 @@ class PauseReason(models.TextChoices):
 
     CANARY_MAY_NOT_RETURN = (
         "canary_may_not_return",
-        _("paused automatically: letters may fail without returning. Check their consumer, then resume or stop"),
+        _("paused automatically: letters may fail without being reported. Check their consumer, then resume or stop"),
     )
 
 
@@ -42,11 +42,11 @@ class ItemReason(models.TextChoices):
     """Why an item was not recovered, unless its letter's `Decision` says so."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
-    WITHDRAWN = "withdrawn", _("taken back from its queue before it was delivered")
+    WITHDRAWN = "withdrawn", _("cancelled before it left its queue")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
     RECOVERED_EARLIER = "recovered_earlier", _("an earlier delivery returned without an error")
-    REDELIVERED = "redelivered", _("already redelivered")
+    REDELIVERED = "redelivered", _("already sent, and unconfirmed")
     CHANGED = "changed", _("changed after it was selected")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
     LOCKED = "locked", _("locked by another transaction")
@@ -55,19 +55,19 @@ class ItemReason(models.TextChoices):
     BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")
     NOT_PERMITTED = "not_permitted", _("the user who prepared the run may not recover letters of its source")
     GONE = "gone", _("the letter was deleted")
-    PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
+    PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier letter in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
     REFUSED = "refused", _("the recovery was refused or interrupted; the letter's page says whether it may have run")
-    CLAIM_LOST = "claim_lost", _("the worker that was sending it was lost, so its outcome is unknown")
-    OTHER_LETTER = "other_letter", _("a message with its token failed, and is stored as another letter")
-    NO_RECEIPT = "no_receipt", _("the message was redelivered, but its consumer sent no receipt")
+    CLAIM_LOST = "claim_lost", _("the worker that was sending it was lost, so its result is unknown")
+    OTHER_LETTER = "other_letter", _("the recovery failed, and is stored as another letter")
+    NO_RECEIPT = "no_receipt", _("it was sent, but its consumer did not confirm it")
     LOGGED_ERROR = "logged_error", _("the task logged an error and returned, which this run accepts")
-    WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")
+    WAIT_ENDED = "wait_ended", _("its result is unknown, and an operator stopped waiting for it")
 
     # Identical calls.
     DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call was recovered")
     DUPLICATE_DIFFERS = "duplicate_differs", _("left open, because the newest call had other parameter names")
-    DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known outcome, and may still be running")
+    DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known result, and may still be running")
 
     # Runs with a JSON Patch.
     PATCH_PATH_MISSING = "patch_path_missing", _("the path of patch operation %(number)s does not exist")

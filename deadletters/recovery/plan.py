@@ -9,7 +9,7 @@ from typing import Any, Self
 
 from django.db import models
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.base.exceptions import field_error
 from deadletters.conf import MAX_WAIT_SECONDS, conf
@@ -29,7 +29,7 @@ class Duplicates(models.TextChoices):
 
     SEQUENTIAL = "sequential", gettext_lazy("Send all, one at a time")
     CONCURRENT = "concurrent", gettext_lazy("Send all, concurrently")
-    NEWEST = "newest", gettext_lazy("Send only the newest, and close the others once it is recovered")
+    NEWEST = "newest", gettext_lazy("Send only the newest, and give up the others once it is recovered")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -149,14 +149,14 @@ class Plan:
             text = _("wait up to %(duration)s for the error to clear, sending each letter at most %(limit)s times")
             parts = [text % {"duration": duration, "limit": DEFAULT_LIMIT}]
         elif self.canary:
-            parts = [_("canary of %(count)s") % {"count": f"{self.canary:,}"}]
+            parts = [ngettext("%(count)s canary", "%(count)s canaries", self.canary) % {"count": f"{self.canary:,}"}]
         else:
             parts = [_("no canary")]
         if self.canary and self.ramp:
-            parts.append(_("window growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
+            parts.append(_("growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
         if self.rate:
             parts.append(_("%(rate)s per second") % {"rate": f"{self.rate:g}"})
-        parts.append(_("at most %(count)s in flight") % {"count": f"{self.in_flight:,}"})
+        parts.append(_("at most %(count)s at a time") % {"count": f"{self.in_flight:,}"})
         if self.stop_failures:
             rule = _("stop after %(count)s failures if the failure rate reaches %(rate)s")
             if self.wait_seconds:

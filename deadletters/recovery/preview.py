@@ -31,8 +31,8 @@ SECTION_TIMEOUT_SECONDS = 3
 
 _RISK_LABELS = {
     "handled_before": (
-        gettext_noop("Already handled"),
-        gettext_noop("These messages were handled or published before. Sending them again may repeat their effect."),
+        gettext_noop("Already processed"),
+        gettext_noop("These messages were processed or published before. Sending them again may repeat their effect."),
     ),
     "overtaken": (
         gettext_noop("Out of order"),
@@ -40,18 +40,15 @@ _RISK_LABELS = {
     ),
     "failing_now": (
         gettext_noop("This error occurred in the last 5 minutes"),
-        gettext_noop("These letters will fail again unless it has cleared or been fixed since."),
+        gettext_noop("These letters will fail again unless it has cleared since."),
     ),
     "scheduled": (
         gettext_noop("Scheduled for later"),
-        gettext_noop(
-            "Unless you send scheduled tasks now, each is queued for its ETA. "
-            "It is then sent at that time, regardless of the rate limit and of Pause."
-        ),
+        gettext_noop("Unless you send scheduled tasks now, each is sent at its own time, whatever the rate limit."),
     ),
     "expected": (
         gettext_noop("The task expects this error"),
-        gettext_noop("It is listed in “throws”, so it may be a normal outcome. Check that the work is still wanted."),
+        gettext_noop("It is listed in “throws”, so it may be a normal result. Check that the work is still wanted."),
     ),
     "linked": (
         gettext_noop("Linked tasks"),
@@ -75,16 +72,16 @@ _RISK_LABELS = {
         gettext_noop("They are sent too, unless you skip them."),
     ),
     "notices": (
-        gettext_noop("Letters with notices"),
-        gettext_noop("They are sent. A letter whose receipt does not arrive is held."),
+        gettext_noop("Letters with warnings"),
+        gettext_noop("They are sent. A letter is held if its consumer does not confirm it."),
     ),
     "no_worker": (
         gettext_noop("No worker is running"),
         gettext_noop("The messages will wait in their queue for a worker."),
     ),
     "unhandled": (
-        gettext_noop("No running worker has a handler"),
-        gettext_noop("They will be dead-lettered again unless a handler is deployed."),
+        gettext_noop("No running worker has the task"),
+        gettext_noop("They will fail again unless it is deployed."),
     ),
     "unclaimed": (
         gettext_noop("Nobody consumes their queue"),
@@ -213,7 +210,7 @@ def _find_call_choices(run_id: UUID) -> list[CallChoice]:
 def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
     has_perspectives = any(row.source == PERSPECTIVES for row in type_counts)
     target_title = _("Perspective or destination") if has_perspectives else _("Destination")
-    for title, attribute in ((_("Source"), "source"), (_("Type"), "type"), (target_title, "target")):
+    for title, attribute in ((_("Source"), "source"), (_("Task"), "type"), (target_title, "target")):
         counts: Counter[str] = Counter()
         for row in type_counts:
             if value := getattr(row, attribute):

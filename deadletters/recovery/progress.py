@@ -6,23 +6,20 @@ from typing import Self
 
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
 
-from deadletters.base.labels import format_time_unit
+from deadletters.base.labels import format_time_unit, get_label
 from deadletters.models import ItemState, RecoveryRun, RunState
 
-STATE_LABELS = {
-    "recovered": gettext_noop("recovered"),
-    "redelivered": gettext_noop("redelivered (unconfirmed)"),
-    "failed_again": gettext_noop("failed again"),
-    "failed_differently": gettext_noop("failed differently"),
-    "timed_out": gettext_noop("timed out"),
-    "skipped": gettext_noop("skipped"),
-    "sent": gettext_noop("in flight"),
-    "waiting": gettext_noop("not sent yet"),
-}
-"""Labels of the item states for use after a number, as in "3 timed out"."""
-DISPLAY_ORDER = tuple(STATE_LABELS)
+DISPLAY_ORDER = (
+    ItemState.RECOVERED,
+    ItemState.REDELIVERED,
+    ItemState.FAILED_AGAIN,
+    ItemState.FAILED_DIFFERENTLY,
+    ItemState.TIMED_OUT,
+    ItemState.SKIPPED,
+    ItemState.SENT,
+    ItemState.WAITING,
+)
 
 MIN_SEGMENT_WIDTH = 3
 """In SVG units. Keeps one failure in 100,000 visible."""
@@ -109,12 +106,12 @@ class Progress:
         elif self.canary:
             timed_out = self.counts.get(ItemState.TIMED_OUT, 0)  # Other letters may have replaced these.
             size = min(self.canary, self.total - timed_out - self.counts.get(ItemState.SKIPPED, 0))
-            text = _("Canary: %(count)s of %(total)s completed") % {
+            text = _("Canaries: %(count)s of %(total)s completed") % {
                 "count": f"{min(self.completed - timed_out, size):,}",
                 "total": f"{size:,}",
             }
         else:
-            text = _("%(count)s of %(total)s dispatched") % {
+            text = _("%(count)s of %(total)s sent or skipped") % {
                 "count": f"{self.total - self.waiting:,}",
                 "total": f"{self.total:,}",
             }
@@ -131,11 +128,11 @@ class Progress:
         if self.closed_duplicates:
             sentences.append(_("%(count)s closed as duplicates") % {"count": f"{self.closed_duplicates:,}"})
         if redelivered := self.counts.get(ItemState.REDELIVERED):
-            sentences.append(_("%(count)s redelivered (unconfirmed)") % {"count": f"{redelivered:,}"})
+            sentences.append(_("%(count)s unconfirmed") % {"count": f"{redelivered:,}"})
         if self.waiting:
             sentences.append(_("%(count)s will not be sent") % {"count": f"{self.waiting:,}"})
         if self.in_flight:
-            sentences.append(_("%(count)s still in flight") % {"count": f"{self.in_flight:,}"})
+            sentences.append(_("%(count)s still recovering") % {"count": f"{self.in_flight:,}"})
         return ". ".join(sentences)
 
     def seconds_left(self, *, rate: float | None, elapsed: float) -> float | None:
@@ -176,7 +173,7 @@ class Meter:
 
 def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
     """Lay out a meter for item counts by state. Narrow segments are widened at the expense of the others."""
-    counts = {state: counts[state] for state in DISPLAY_ORDER if counts.get(state)}
+    counts = {state.value: counts[state] for state in DISPLAY_ORDER if counts.get(state)}
     total = sum(counts.values())
     narrow = {state for state, count in counts.items() if count * width < MIN_SEGMENT_WIDTH * total}
     remaining_width = width - MIN_SEGMENT_WIDTH * len(narrow)
@@ -189,7 +186,7 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
         segments.append(
             MeterSegment(
                 state=state,
-                label=_(STATE_LABELS[state]),
+                label=get_label(state),
                 count=count,
                 x=f"{x:.1f}",
                 width=f"{max(size - 1, 1):.1f}",  # Leaves a gap of one unit.

@@ -137,7 +137,7 @@ def _start_requested_run(letter_ids: Sequence[UUID], now: datetime) -> None:
         scope=Letters(ids=letter_ids),
         plan=REQUEST_PLAN,
         by=gate.ACTOR,
-        reason="Retry requested by an operator",
+        reason="Requested by an operator",
     )
     log.info("scheduled_run_started", run_id=str(run_id), letters=len(letter_ids))
 

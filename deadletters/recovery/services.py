@@ -364,7 +364,7 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
         if letters.exclude(is_celery_task).exists():
             raise field_error("duplicates", _("cannot be closed, because some letters cannot be compared as calls"))
         if sources := describe_unconfirmed_calls(run):
-            problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
+            problem = _("cannot be closed, because nothing would confirm a success in %(sources)s")
             raise field_error("duplicates", problem % {"sources": sources})
     if plan.accept_logged_errors:
         with_workers = [name for name, connector in load_all_connectors().items() if connector.kind.is_worker]

@@ -31,17 +31,17 @@ class WaitKind(models.TextChoices):
     """The reason for which a run sends nothing."""
 
     START = "start", _("Waiting for its start time")
-    CANARY = "canary", _("Waiting for the canary: %(count)s without an outcome")
+    CANARY = "canary", _("Waiting for the canaries: %(count)s without a result")
     ERROR = "error", _("Waiting for the error to clear")
     OBSERVATION = "observation", _("Waiting to see whether the unconfirmed canaries fail again")
-    IMPORT = "import", _("Waiting for an import from %(connector)s, to see whether the canaries failed again")
-    OUTCOMES = "outcomes", _("Waiting for letters in flight: %(count)s without an outcome")
-    DELAY = "delay", _("Waiting for letters in flight: %(count)s scheduled for later")
-    RETRY = "retry", _("Waiting for a retry: %(count)s without an outcome")
-    PAUSED_QUEUE = "paused_queue", _("Waiting for a paused queue: %(count)s without an outcome")
+    IMPORT = "import", _("Waiting for %(connector)s to report whether the canaries failed again")
+    OUTCOMES = "outcomes", _("Waiting for recovering letters: %(count)s without a result")
+    DELAY = "delay", _("Waiting for recovering letters: %(count)s scheduled for later")
+    RETRY = "retry", _("Waiting for a task's next attempt: %(count)s without a result")
+    PAUSED_QUEUE = "paused_queue", _("Waiting for a paused queue: %(count)s without a result")
     SAME_CALL = "same_call", _("Waiting for an identical call that is being recovered outside this run")
     RATE = "rate", _("Waiting for the rate limit")
-    SCHEDULE_DISABLED = "schedule_disabled", _("The recovery schedule is disabled, so this run sends nothing")
+    SCHEDULE_DISABLED = "schedule_disabled", _("Automatic recovery is switched off, so this run sends nothing")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
+from django.db.models import Count, Max, Q, QuerySet
 
 from deadletters.alerts.failures import ChannelFailure, list_failing_channels
 from deadletters.base.filters import CursorPage, SubjectFilter
@@ -19,8 +19,6 @@ from deadletters.models import (
     DeadLetterSubject,
     FailureGroup,
     GroupState,
-    Occurrence,
-    RecoveryOutcome,
     RecoveryStatus,
     RunState,
     SourceWorker,
@@ -37,10 +35,8 @@ TOP_SUBJECTS = 5
 UNFINISHED_RUNS = 5
 LAST_BUILDS = 3
 LAST_ACTIONS = 10
-RECOVERY_PERIOD = timedelta(days=7)
-RECOVERY_SAMPLE_SIZE = 1_000
-RECOVERY_SCAN_LIMIT = 10_000
-"""The number of latest recoveries among which those of one source are looked for."""
+RECENT_PERIOD = timedelta(days=7)
+RECENT_SAMPLE_SIZE = 1_000
 SUBJECT_SAMPLE_SIZE = 1_000
 """The number of a source's newest open letters from which its top subjects are chosen."""
 
@@ -52,9 +48,8 @@ class Summary:
     Attributes:
         last_hour: Dead-letterings in the current minute and the 59 before it, which start at `last_hour_start`.
         oldest: The open letter that has waited longest since it last failed.
-        completed: Recoveries with a known result, among the newest `RECOVERY_SAMPLE_SIZE` within `RECOVERY_PERIOD`.
-        recovered: How many of those succeeded.
-        is_rate_sampled: The sample size was reached, so the rate covers only part of the period.
+        failed: The letters that last failed within `RECENT_PERIOD`, up to the newest `RECENT_SAMPLE_SIZE`.
+        recovered, unconfirmed: How many of those now have that status.
         workers: The number of live workers.
         last_heartbeat_at: The newest heartbeat of any worker.
         has_own_workers: The workers are those of the source, rather than those of the dashboard's queues.
@@ -67,9 +62,9 @@ class Summary:
     last_hour: int
     last_hour_start: datetime
     oldest: DeadLetter | None
-    completed: int
+    failed: int
     recovered: int
-    is_rate_sampled: bool
+    unconfirmed: int
     workers: int
     last_heartbeat_at: datetime | None
     has_own_workers: bool
@@ -77,9 +72,13 @@ class Summary:
     failing_channels: Sequence[ChannelFailure]
 
     @property
-    def success_rate(self) -> int | None:
-        """The percentage recovered. It is rounded down, so 100 means every letter."""
-        return self.recovered * 100 // self.completed if self.completed else None
+    def is_sampled(self) -> bool:
+        return self.failed == RECENT_SAMPLE_SIZE
+
+    @property
+    def recovered_percent(self) -> int | None:
+        """Rounded down, so 100 means every letter."""
+        return self.recovered * 100 // self.failed if self.failed else None
 
 
 def get_summary(*, now: datetime, source: str | None = None) -> Summary:
@@ -88,10 +87,9 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     by_status = by_source[source] if source else sum(by_source.values(), Counter())
     last_hour_start = trends.LAST_HOUR.axis(now).start
     open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
-    outcomes, is_rate_sampled = _count_outcomes(now, source)
-    # Skipped and withdrawn recoveries did not finish, and nobody knows whether redelivered ones succeeded.
-    no_results = (RecoveryOutcome.SKIPPED, RecoveryOutcome.WITHDRAWN, RecoveryOutcome.REDELIVERED)
-    without_result = sum(outcomes[outcome] for outcome in no_results)
+    last_hour = counts.get_history(since=last_hour_start, minutes_since=last_hour_start, source=source)
+    recent_letters = _get_letters(source).filter(dead_lettered_at__gte=now - RECENT_PERIOD)
+    recent = Counter(recent_letters.values_list("recovery_status", flat=True)[:RECENT_SAMPLE_SIZE])
     rows = get_sources(now, only=source, counts=by_source)
     own = rows[0].summary if source and rows else None
     if own:
@@ -103,12 +101,12 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
         open=by_status[RecoveryStatus.PENDING],
         held=by_status[RecoveryStatus.HELD],
         recovering=by_status[RecoveryStatus.RECOVERING],
-        last_hour=sum(count.failures for count in counts.get_totals("minute", last_hour_start, source)),
+        last_hour=sum(count.failures for count in last_hour),
         last_hour_start=last_hour_start,
         oldest=open_letters.only("dead_lettered_at", "message_type").order_by("dead_lettered_at", "pk").first(),
-        completed=outcomes.total() - without_result,
-        is_rate_sampled=is_rate_sampled,
-        recovered=outcomes[RecoveryOutcome.RECOVERED],
+        failed=recent.total(),
+        recovered=recent[RecoveryStatus.RECOVERED],
+        unconfirmed=recent[RecoveryStatus.REDELIVERED],
         workers=workers["alive"],
         last_heartbeat_at=workers["newest"],
         has_own_workers=own is not None,
@@ -120,22 +118,6 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
 def _get_letters(source: str | None) -> QuerySet[DeadLetter]:
     letters = DeadLetter.objects.newest_first()
     return letters.filter(source_table=source) if source else letters
-
-
-def _count_outcomes(now: datetime, source: str | None) -> tuple[Counter[str | None], bool]:
-    """Count the outcomes of the latest recoveries. Also return whether they cover only part of `RECOVERY_PERIOD`."""
-    ended = Occurrence.objects.filter(recovery_ended_at__gte=now - RECOVERY_PERIOD).order_by("-recovery_ended_at")
-    if source is None:
-        outcomes = Counter(ended.values_list("outcome", flat=True)[:RECOVERY_SAMPLE_SIZE])
-        return outcomes, outcomes.total() == RECOVERY_SAMPLE_SIZE
-    letter = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))
-    rows = ended.values_list("outcome", Subquery(letter.values("source_table")))[:RECOVERY_SCAN_LIMIT]
-    return Counter(outcome for outcome, table in rows if table == source), len(rows) == RECOVERY_SCAN_LIMIT
-
-
-def get_last_failure_time(*, now: datetime, source: str | None = None) -> datetime:
-    """Return when the newest letter failed, or `now` if there is none."""
-    return _get_letters(source).values_list("dead_lettered_at", flat=True).first() or now
 
 
 def get_changes_since(since: datetime, source: str | None = None) -> dict[str, int]:

@@ -271,7 +271,7 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     errors = _get_error_lines([each for each in occurrences if (each.dead_letter_id, each.number) not in latest])
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
-        summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
+        summary = _("failed again") if occurrence.number > 1 else _("failed")
         if occurrence.pk in errors:
             add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=errors[occurrence.pk])
         elif occurrence.number > 1:

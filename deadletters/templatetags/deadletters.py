@@ -34,7 +34,7 @@ from deadletters.base.labels import (
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
-from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
+from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
 from deadletters.triage.letters.descriptions import described, group_title
@@ -55,24 +55,24 @@ MAX_COUNTED = 10_000
 _TIME = '<time class="{}" datetime="{}" title="{}">{}</time>'  # A template would take several times as long.
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
 _CAUSE_LABELS = {
-    "attempts_exhausted": gettext_lazy("All delivery attempts failed."),
-    "terminal": gettext_lazy("The failure counts as permanent, so it was not retried."),
-    "delay_cap": gettext_lazy("The handler delayed the message too many times."),
-    "worker_lost": gettext_lazy("The worker was lost too many times while handling the message."),
-    "no_handler": gettext_lazy("No running worker handles this message type."),
+    "attempts_exhausted": gettext_lazy("No attempts were left."),
+    "terminal": gettext_lazy("The failure counts as permanent, so there were no further attempts."),
+    "delay_cap": gettext_lazy("The task postponed itself too many times."),
+    "worker_lost": gettext_lazy("The worker was lost too many times while running the task."),
+    "no_handler": gettext_lazy("No running worker knows this task."),
     "unreadable": gettext_lazy("The payload could not be decoded."),
     "imported": gettext_lazy("The message failed in another service or system."),
-    "operator": gettext_lazy("An operator dead-lettered the message manually."),
+    "operator": gettext_lazy("A person moved the message out of its queue."),
 }
 _SHORT_CAUSE_LABELS = {
-    "attempts_exhausted": gettext_lazy("Retries exhausted"),
+    "attempts_exhausted": gettext_lazy("No attempts left"),
     "terminal": gettext_lazy("Permanent failure"),
     "delay_cap": gettext_lazy("Delayed too often"),
     "worker_lost": gettext_lazy("Worker lost"),
-    "no_handler": gettext_lazy("No handler"),
+    "no_handler": gettext_lazy("Unknown task"),
     "unreadable": gettext_lazy("Unreadable payload"),
     "imported": gettext_lazy("Imported"),
-    "operator": gettext_lazy("Moved by an operator"),
+    "operator": gettext_lazy("Moved by a person"),
 }
 
 
@@ -149,7 +149,7 @@ register.filter("label", stringfilter(get_label))
 @register.filter
 def cause_label(cause: str | None) -> str:
     """Return a sentence that explains why the message was dead-lettered."""
-    return str(_CAUSE_LABELS[cause]) if cause in _CAUSE_LABELS else _("The source did not record a cause.")
+    return str(_CAUSE_LABELS[cause]) if cause in _CAUSE_LABELS else _("The source did not record a reason.")
 
 
 _MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")
@@ -198,12 +198,22 @@ def filter_query(filters: ListFilter, **changes: Any) -> str:
     return filters.query(**{name: str(value) for name, value in changes.items()})
 
 
-@register.inclusion_tag("deadletters/components/state_chip.html")
-def group_status_chip(group: FailureGroup) -> dict[str, Any]:
-    """Render a group's triage state."""
-    name = f"group-{group.state}"
-    label = _("Fixed") if group.state == GroupState.FIXED else GroupState(group.state).label
-    return {"css_class": name, "icon_name": name, "label": label}
+@register.filter
+def run_starter(run: RecoveryRun) -> str:
+    """Return the person who started a run, or else its kind."""
+    return display_name(run.actor) if run.kind == RunKind.MANUAL else run.get_kind_display()
+
+
+@register.simple_tag
+def group_status_chip(group: FailureGroup) -> str:
+    """Render a group's triage state. An ongoing group has nothing to say."""
+    if group.state == GroupState.ONGOING:
+        return ""
+    name, label = f"group-{group.state}", str(GroupState(group.state).label)
+    if group.state == GroupState.FIXED:
+        label = _("Resolved in build %(build)s") % {"build": display_name(group.fixed_in_generation or "")}
+    context = {"css_class": name, "icon_name": name, "label": label}
+    return render_to_string("deadletters/components/state_chip.html", context)
 
 
 @register.simple_tag

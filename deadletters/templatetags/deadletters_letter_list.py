@@ -66,7 +66,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
     described = []
     for row in rows:
         letter = row.letter
-        letter_id, version, times = str(letter.pk), str(letter.row_version), letter.occurrence_count
+        letter_id, version = str(letter.pk), str(letter.row_version)
         if (key := _get_triage_key(letter)) not in triage:
             triage[key] = _describe_triage(letter, user)
         is_polled = letter.recovery_status == RecoveryStatus.RECOVERING and show_actions
@@ -81,7 +81,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
                 "type": get_name(letter.message_type),
                 "reason": failure_label(letter),
                 "route": get_route(letter.source_table, letter.destination or letter.perspective_name),
-                "repeated": _("Dead-lettered %(times)s times") % {"times": times} if times > 1 else "",
+                "repeated": _("Failed again") if _has_failed_again(letter) else "",
                 "message": message,
                 "subject": row.subject and subject_link(row.subject.type, row.subject.id),
                 "more_subjects": f"+{row.more_subjects}" if row.more_subjects else "",
@@ -114,7 +114,7 @@ def _describe_triage(letter: DeadLetter, user: Any) -> dict[str, Any]:
     return {
         "status": _Status(letter.recovery_status, _get_status_note(letter), letter.owner),
         "can_recover": ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].is_permitted(user, letter),
-        "menu": tuple((action.name, str(action.label), action.key) for action in actions),
+        "menu": tuple((action.name, str(action.label), str(action.description), action.key) for action in actions),
     }
 
 
@@ -162,3 +162,7 @@ def recover_all_label(count: LetterCount | None) -> str:
     if count is None or count.is_capped or not count.is_recoverable_exact:
         return _("Recover all matching")
     return _("Recover %(letters)s") % {"letters": letter_count(count.recoverable)}
+
+
+def _has_failed_again(letter: DeadLetter) -> bool:
+    return letter.occurrence_count > 1 and letter.recovery_status != RecoveryStatus.RECOVERED

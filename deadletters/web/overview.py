@@ -38,11 +38,8 @@ class SectionDefinition(NamedTuple):
     load: Callable[[HttpRequest, datetime, str | None], Any]
 
 
-def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
-    spans = trends.OVERALL_SPANS
-    last_failure_at = queries.get_last_failure_time(now=now, source=source)
-    span = trends.choose_span(spans, request.GET.get("trend", ""), last_failure_at, now=now)
-    return {"spans": spans, "span": span, "chart": trends.get_overall_trend(span, now=now, source=source)}
+def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> trends.Trend:
+    return trends.get_overall_trend(request.GET.get("trend", ""), now=now, source=source)
 
 
 def _load_groups(request: HttpRequest, now: datetime, source: str | None) -> Any:
@@ -94,7 +91,7 @@ SECTIONS = {
     ),
     "activity": SectionDefinition(gettext_noop("Since your last visit"), _load_activity),
     "runs": SectionDefinition(
-        gettext_noop("Active recovery runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
+        gettext_noop("Active runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
     ),
     "queues": SectionDefinition(gettext_noop("Queues"), _load_queues),
     "subjects": SectionDefinition(
@@ -106,11 +103,11 @@ SECTIONS = {
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
-INLINE_SECTIONS = ("setup", "summary", "groups", "recovered")
+INLINE_SECTIONS = ("setup", "summary", "failures", "groups", "recovered")
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
 _allow_filters = allow_params(
-    trend=one_of(span.name for span in trends.OVERALL_SPANS), groups=one_of(["all"]), source=check_source_param
+    trend=one_of(span.name for span in trends.SPANS), groups=one_of(["all"]), source=check_source_param
 )
 
 

@@ -77,9 +77,9 @@ def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str,
 
 @require_permission(ADD_POLICY)
 @require_form_methods
-@allow_params("group", "source")
+@allow_params("group", "source", "type")
 def add(request: HttpRequest) -> HttpResponse:
-    """Add a policy. The `group` and `source` parameters fill in the form from the group's newest letter."""
+    """Add a policy. The `group`, `source` and `type` parameters fill in the form from the group's newest letter."""
     services.authorize(request.user, ADD_POLICY)
     if request.method == "POST" or "group" not in request.GET:
         return _edit(request, None, RecoveryPolicy())

@@ -62,9 +62,9 @@ def test_version_is_restored_and_letter_purged(open_page, lead):
     page.get_by_label("Comment").fill("it was right")
     page.get_by_role("button", name="Restore").click()
     expect(page.get_by_text("Restored version 1 as version 3.")).to_be_visible()
-    page.get_by_role("link", name="Purge").click()
+    page.get_by_role("link", name="Delete this letter").click()
     page.get_by_label("Comment").fill("erasure request")
-    page.get_by_role("button", name="Purge").click()
+    page.get_by_role("button", name="Delete").click()
     expect(page.get_by_text("Letter purged.")).to_be_visible()
     assert not DeadLetter.objects.exists()
 

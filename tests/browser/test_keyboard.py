@@ -25,8 +25,8 @@ def test_letter_is_found_annotated_and_recovered_with_the_keyboard(open_page):
     sign_in(page, "olga")
 
     press(page, "/")
-    page.keyboard.type("type:plac")
-    expect(page.get_by_role("option")).to_have_text(["type:order.placed"])
+    page.keyboard.type("task:plac")
+    expect(page.get_by_role("option")).to_have_text(["task:order.placed"])
     press(page, "ArrowDown", "Enter", "Enter")
     page.wait_for_url("**/letters/?status=open&type=order.placed")
     press(page, "j", "j", "Enter")

@@ -1,11 +1,14 @@
 """The overview in a browser."""
 
 import pytest
+from django.db.models.functions import Now
 from playwright.sync_api import expect
 
 from deadletters.models import RecoveryRun
-from tests.support.browser import sign_in
-from tests.support.grouping import create_group
+from queues.models import DueWork
+from tests.support.browser import PHONE, sign_in
+from tests.support.factories import create_build
+from tests.support.grouping import add_letter, create_group
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -55,3 +58,20 @@ def test_changing_the_chart_range_keeps_the_focus(open_page):
 
     expect(link).to_have_attribute("aria-current", "true")
     expect(link).to_be_focused()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("viewport", [{"width": 1280, "height": 720}, {"width": 1440, "height": 900}, PHONE])
+def test_first_screen_has_the_chart_and_a_group_that_needs_a_person(open_page, lead, viewport):
+    for number in range(8):
+        group = create_group(2)
+        add_letter(group, generation=f"2026.{number % 3}", source_table="billing")
+    for number in range(3):
+        create_build(service="shop", build=f"2026.{number}")
+    DueWork.objects.update(succeeded_at=Now())
+    page = open_page(viewport=viewport)
+    sign_in(page, "lea", "/")
+
+    expect(page.locator("#setup-hints")).to_be_visible()
+    expect(page.locator("#overview-failures .chart")).to_be_in_viewport(ratio=1)
+    expect(page.locator("#needs-person .group-title").first).to_be_in_viewport(ratio=1)

@@ -17,7 +17,7 @@ MARKUP = "<>"
 """Appended to translations used only in Python. Finding it in a page shows that one was not escaped."""
 
 _WIDENED = {ord(letter): ord(letter) + 0xFEE0 for letter in string.ascii_letters}
-_PLACEHOLDER = re.compile(r"(%\(\w+\)s|%+s|<[^>]*>|&\w+;)")
+_PLACEHOLDER = re.compile(r"(%\(\w+\)[sd]|%+s|<[^>]*>|&\w+;)")
 _PO_HEADER = 'msgid ""\nmsgstr "Content-Type: text/plain; charset=UTF-8\\nPlural-Forms: nplurals=2; plural=n != 1;\\n"'
 
 

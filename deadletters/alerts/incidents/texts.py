@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from django.urls import reverse
 
-from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error
+from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error, name_tasks
 from deadletters.alerts.findings import NO_ACTION, Finding, format_counts, format_letters
 from deadletters.alerts.incidents.progress import DUPLICATE, RECOVERED, Progress, Wait
 from deadletters.lifecycle.rules import UNRESOLVED
@@ -33,11 +33,12 @@ def describe_news(incident: Incident, group: FailureGroup | None, progress: Prog
     is_full_report = news.is_start or news.is_end or news.is_regression
     waits = progress.person_waits if is_full_report else {task: progress.person_waits[task] for task in news.tasks}
     # The link leads to the letters that need the reader, also if their error has changed.
-    shown = FailureGroup.objects.filter(pk__in=[wait.group_id for wait in waits.values()][:1]).first() or group
+    group_ids = [wait.group_id for wait in waits.values() if wait.group_id]
+    shown = FailureGroup.objects.filter(pk__in=group_ids[:1]).first() or group
     error = name_error(group, progress.tasks or [group.message_type]) if group else "a deleted group"
     lines = [*_account_for_letters(incident, progress)]
     if is_full_report:
-        lines += _list_other_letters(incident, progress)
+        lines += _recall_earlier_letters(incident, progress)
     if not waits:
         lines[:0] = dict.fromkeys(_explain(progress.other_waits, limit=MAX_NAMES).values())
     finished = progress.counts[RECOVERED] + progress.counts[DUPLICATE]
@@ -104,13 +105,22 @@ def _account_for_letters(incident: Incident, progress: Progress) -> Iterator[str
         yield f"The error of {format_letters(others)} has changed to other errors."
 
 
-def _list_other_letters(incident: Incident, progress: Progress) -> Iterator[str]:
+def _recall_earlier_letters(incident: Incident, progress: Progress) -> Iterator[str]:
+    """Keep "No action needed" from hiding what earlier incidents of the group have left."""
     rule = incident.rule
-    if rule.message_type:  # The counts of a group are not kept by task.
+    others = rule.incidents.filter(group_id=incident.group_id).exclude(pk=incident.pk)
+    earlier = others.filter(started_at__lt=incident.started_at).exclude(named_tasks=[])[:MAX_TASKS]
+    if tasks := sorted({task for each in earlier for task in each.named_tasks}):
+        yield f"Reminder from an earlier incident: a person is still needed for {name_tasks(tasks)}."
+        return
+    has_later_letters = (
+        others.filter(started_at__gt=incident.started_at, last_failed_at__isnull=False).exists()
+        or rule.incident_letters.filter(incident=None, failed_at__isnull=False).exists()
+    )
+    if has_later_letters or rule.message_type:  # The counts of a group tell neither times nor tasks apart.
         return
     counts = count_by_group([incident.group_id])[incident.group_id]
     by_status = counts.by_source.get(rule.source, {}) if rule.source else counts.by_status
-    others = sum(by_status.get(status, 0) for status in UNRESOLVED) - progress.unfinished_in_group
-    is_behind = rule.incident_letters.filter(incident=None, failed_at__isnull=False).exists()
-    if others > 0 and not is_behind:  # Otherwise they may have failed a moment ago.
-        yield f"The group also has {format_letters(others)} left unfinished outside this incident."
+    unfinished = sum(by_status.get(status, 0) for status in UNRESOLVED) - progress.unfinished_in_group
+    if unfinished > 0:
+        yield f"The group also has {format_letters(unfinished)} left from before this incident."

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from django.core.exceptions import ValidationError
 
-from deadletters.base.filters.search import KEYS, SEARCH_FIELDS, format_term, tokenize
+from deadletters.base.filters.search import KEYS, OFFERED_KEYS, SEARCH_FIELDS, format_term, tokenize
 
 # Starting only at a token boundary or a quote keeps the search linear.
 _LAST_TOKEN = re.compile(r'(?:(?<![^\s"])|(?="))(?:(?P<key>[a-z_]{1,40}):)?(?:"(?P<quoted>[^"]*)|(?P<bare>[^\s"]*))$')
@@ -54,11 +54,15 @@ def suggest_keys(search: str, token: PartialToken) -> list[Suggestion]:
         used = set()
     names = dict.fromkeys(name for key, name in KEYS.items() if key.startswith(token.text) and name not in used)
     return [
-        Suggestion(text=f"{name}:", description=str(SEARCH_FIELDS[name].help_text), is_complete=False) for name in names
+        Suggestion(text=f"{OFFERED_KEYS[name]}:", description=str(SEARCH_FIELDS[name].help_text), is_complete=False)
+        for name in names
+        if name in OFFERED_KEYS
     ]
 
 
 def suggest_value(key: str, value: str, description: str = "") -> Suggestion:
     """Suggest `key:value`. A subject type such as `order:` is incomplete, because it still needs an ID."""
     is_subject_type = key == "subject" and value.endswith(":")
-    return Suggestion(text=format_term(key, value), description=description, is_complete=not is_subject_type)
+    return Suggestion(
+        text=format_term(OFFERED_KEYS.get(key, key), value), description=description, is_complete=not is_subject_type
+    )

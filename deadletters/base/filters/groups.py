@@ -21,7 +21,7 @@ GROUP_SORTS = {
     "total": _("Total letters"),
     "rate": _("Recent failures"),
 }
-GROUPED_BY = {"error": _("error"), "type": _("message type")}
+GROUPED_BY = {"error": _("error"), "type": _("task")}
 TYPE_SORTS = ("last_seen", "open", "total")
 """The sort orders available when letters are grouped by message type."""
 
@@ -41,7 +41,7 @@ class GroupFilter(ListFilter):
     source: str = term(SingleSourceField(label=_("Source"), help_text=_("Count only the letters from this source")))
     state: str = term(ChoiceField(GROUP_STATES, label=_("State")))
     owner: str = term(OwnerField(label=_("Owner")))
-    type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
+    type: str = term(TextField(label=_("Task"), max_length=MAX_NAME))
     q: str = term(TextField(label=_("Text")))
     by: str = option(ChoiceField(GROUPED_BY, label=_("Group by")), default="error")
     sort: str = option(ChoiceField(GROUP_SORTS, label=_("Sort by")), default="last_seen")
@@ -91,5 +91,5 @@ class GroupFilter(ListFilter):
     def describe(self, display_values: Mapping[str, str] | None = None) -> str:
         if self.is_by_error:
             return super().describe(display_values)
-        title = str(_("Dead letters by message type"))
+        title = str(_("Letters by task"))
         return title if self.is_empty else f"{title} ({', '.join(map(str, self.chips()))})"

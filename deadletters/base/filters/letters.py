@@ -119,12 +119,12 @@ class LetterFilter(TimeRangeFilter):
     after: Cursor | None = None
     status: str = term(CodeField(STATUSES, label=_("Status"), help_text=_("Recovery status")))
     again: str = term(ChoiceField(AGAIN, label=_("Failed again"), help_text=_("Failed again after a recovery")))
-    disposition: str = term(CodeField(DISPOSITIONS, label=_("Decision"), help_text=_("Decision made by an operator")))
+    disposition: str = term(CodeField(DISPOSITIONS, label=_("Requested"), help_text=_("What a person has asked for")))
     hold: str = term(ChoiceField(HOLDS, label=_("Hold reason"), help_text=_("Why the system holds the letter")))
     owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))
-    type: str = term(TextField(label=_("Type"), help_text=_("Message type"), max_length=MAX_NAME))
+    type: str = term(TextField(label=_("Task"), help_text=_("Name of the task"), max_length=MAX_NAME))
     reason: str = term(FailureReasonField(label=_("Reason"), help_text=_("Failure reason")))
-    cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the queue stopped retrying")))
+    cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the task got no further attempts")))
     source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
     destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
@@ -147,7 +147,7 @@ class LetterFilter(TimeRangeFilter):
             error_messages={"invalid": _("Enter 16 characters from 0-9 and a-f.")},
         )
     )
-    generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the message failed")))
+    generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the task failed")))
     logged_warning_in: str = term(
         IdField(label=_("Logged a warning in run"), help_text=_("Run whose recovery logged a warning"))
     )
@@ -169,7 +169,7 @@ class LetterFilter(TimeRangeFilter):
 
     title = _("Dead letters")
     unfiltered_title = _("All dead letters")
-    aliases = {"state": "status", "build": "generation", "decision": "disposition"}
+    aliases = {"state": "status", "build": "generation", "decision": "disposition", "task": "type"}
 
     @property
     def reads_payloads(self) -> bool:

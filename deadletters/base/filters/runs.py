@@ -8,14 +8,10 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.base.filters.base import ListFilter, term
 from deadletters.base.filters.fields import ChoiceField, IdField, TextField, parse_uuid
 from deadletters.base.filters.pagination import Cursor, ItemCursor
-from deadletters.models import ItemState, RunState
+from deadletters.models import ItemState, RunKind, RunState
 
 RUN_STATES = dict(RunState.choices)
-RUN_KINDS = {
-    "manual": _("Manual"),
-    "schedule": _("Scheduled"),
-    "build_retry": _("Retry on a new build"),
-}
+RUN_KINDS = dict(RunKind.choices)
 ITEM_STATES = dict(ItemState.choices)
 
 

@@ -23,6 +23,14 @@ SEARCH_FIELDS = {name: field for name, field in LetterFilter.get_term_fields().i
 KEYS = {**{name: name for name in SEARCH_FIELDS}, **LetterFilter.aliases}
 """Maps each accepted key, including aliases, to its filter parameter."""
 
+_PREFERRED_ALIASES = {"type": "task", "generation": "build"}
+OFFERED_KEYS = {
+    name: _PREFERRED_ALIASES.get(name, name)
+    for name in SEARCH_FIELDS
+    if name not in ("disposition", "cause", "fingerprint")
+}
+"""The key that the help and the suggestions show for each parameter. The other parameters still work."""
+
 _TOKEN = re.compile(
     r"""\s*
     (?:(?P<key>-?[a-z_]{1,40}):(?!//))?  # The scheme of a URL is not a key.

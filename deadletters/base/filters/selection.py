@@ -77,7 +77,7 @@ class BuildRetry:
         return {"build_retry": {"group": str(self.group_id), "build": self.build, **source}}
 
     def describe(self) -> str:
-        return _("Retry of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
+        return _("Group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
 
 
 Scope = Letters | Matching | BuildRetry

@@ -42,7 +42,7 @@ WORKFLOW_SENT_WARNING = LetterWarning(
 )
 WORKER_DIED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN,
-    "The task's outcome is unknown. It may have done some or all of its work before its worker died.",
+    "The task's result is unknown. It may have done some or all of its work before its worker died.",
 )
 TIME_LIMIT_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN, "The task reached its time limit. It may have done some or all of its work by then."

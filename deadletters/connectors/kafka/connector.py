@@ -53,7 +53,7 @@ MAY_NOT_RETURN_WARNING = LetterWarning(
 )
 UNKNOWN_RECOVERY_WARNING = LetterWarning(
     WarningCode.HAS_COPY,
-    "This record is a recovery of a letter that was purged, or was restored from an earlier backup. If that letter "
+    "This record is a recovery of a letter that was deleted, or was restored from an earlier backup. If that letter "
     "still exists, recover only one of the two.",
 )
 UNKNOWN_GROUP_WARNING = LetterWarning(
@@ -64,7 +64,7 @@ UNKNOWN_GROUP_WARNING = LetterWarning(
 READ_AGAIN_WARNING = LetterWarning(
     WarningCode.HAS_COPY,
     "This record was found when its partition was imported again. It may have had a letter that was recovered and "
-    "then purged.",
+    "then deleted.",
 )
 UNREADABLE_HEADERS_WARNING = LetterWarning(
     WarningCode.OTHER, "The name of a header is not valid UTF-8, so no header could be read. Recovery sends none."

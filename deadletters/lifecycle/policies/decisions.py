@@ -8,6 +8,7 @@ from uuid import UUID
 
 from django.forms.models import model_to_dict
 
+from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy, RecoveryStatus
 from deadletters.models.groups import UNTIL_UNMUTED
@@ -26,6 +27,7 @@ class LetterDecision(NamedTuple):
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
         policy_id: The policy that applies, even if it is manual, or None.
         max_recoveries: The letter's limit, or None if automation does not send it. `sends_left` is what remains.
+        is_out_of_time: The letter has been due for a day, or will have been after the longest delay.
     """
 
     letter_id: UUID
@@ -38,6 +40,7 @@ class LetterDecision(NamedTuple):
     policy_name: str | None
     max_recoveries: int | None
     sends_left: int | None
+    is_out_of_time: bool = False
 
     @property
     def needs_person(self) -> bool:
@@ -111,6 +114,7 @@ def decide(
             policy_name=row.policy_name,
             max_recoveries=row.max_recoveries,
             sends_left=row.sends_left,
+            is_out_of_time=row.due_since is not None and row.due_since <= now + MAX_DELAY - MAX_WAIT,
         )
         for row in rows
     }

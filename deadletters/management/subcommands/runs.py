@@ -11,6 +11,7 @@ from uuid import UUID
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.filters import SIZES, CursorPage, ItemFilter, RunFilter
+from deadletters.base.labels import get_label
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
@@ -26,7 +27,7 @@ from deadletters.management.subcommands.options import (
 )
 from deadletters.models import RecoveryRun
 from deadletters.recovery import services
-from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
+from deadletters.recovery.progress import DISPLAY_ORDER, Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import Wait, WaitKind, get_wait
 from deadletters.reports.exports.records import RUN, RUN_ITEM, RUN_STATUS
@@ -88,7 +89,7 @@ def handle_show(context: Context) -> int:
     lines, reasons = [_format_run(run, totals, wait)], []
     for state, reason, count in runs.count_reasons(run.run_id):
         reasons.append({"state": state, "reason": reason, "count": count})
-        lines.append(f"  {count:,} {STATE_LABELS[state]}: {reason}")
+        lines.append(f"  {count:,} {get_label(state)}: {reason}")
     lines += [f"  Warning: {mask_text(warning)}" for warning in run.warnings]
     if new_matches := runs.count_new_matches(run):
         lines.append(f"  Newer matching letters, not included in this run: {new_matches:,}")
@@ -159,7 +160,7 @@ def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT
 
 
 def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) -> str:
-    counts = ", ".join(f"{totals[state]:,} {STATE_LABELS[state]}" for state in DISPLAY_ORDER if totals.get(state))
+    counts = ", ".join(f"{totals[state]:,} {get_label(state)}" for state in DISPLAY_ORDER if totals.get(state))
     lines = [
         f"Run {run.run_id}: {describe_progress(run, totals)}",
         f"  {run.scope_label}, by {run.actor}",

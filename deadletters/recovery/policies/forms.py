@@ -83,10 +83,10 @@ class PolicyForm(_ModelForm):
         model = RecoveryPolicy
         fields = FIELDS
         labels = {
-            "message_type": _("Task or message type"),
+            "message_type": _("Task"),
             "error_class": _("Error class"),
             "error_code": _("Error code"),
-            "cause": _("Cause"),
+            "cause": _("How the task failed"),
             "failure_reason": _("Reason"),
             "max_recoveries": _("Limit"),
             "first_delay_seconds": _("First delay (seconds)"),
@@ -95,8 +95,8 @@ class PolicyForm(_ModelForm):
             "message_type": _("A name, or a pattern such as “mail.*”. Empty for all."),
             "error_class": _("With its module; no subclasses. Empty for all."),
             "error_code": _("Such as “HTTP 503”. Empty for all."),
-            "cause": _("Without one, an automatic policy covers only ordinary failures, and no terminal ones."),
-            "max_recoveries": _("The most times that a letter is sent."),
+            "cause": _("If this is not set, an automatic policy leaves terminal errors and crashes to a person."),
+            "max_recoveries": _("The most times that a letter is sent. It is then held for a person."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
         }
         widgets = {
@@ -214,7 +214,7 @@ class PolicyForm(_ModelForm):
 
     def _check_selectors(self, policy: RecoveryPolicy) -> None:
         if policy.cause and policy.cause not in order.list_causes(policy.source):
-            message = _("No letter would match, because this source's letters never have this cause.")
+            message = _("No letter would match, because this source's letters never fail in this way.")
             self.add_error("cause", ValidationError(message, code="no_match"))
         reason = policy.failure_reason
         is_unknown = reason is not None and reason not in get_reason_labels(policy.source)

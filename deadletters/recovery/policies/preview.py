@@ -102,12 +102,12 @@ class Preview:
         else:
             yield _("It leaves %(letters)s to a person.") % count(decisions.total())
         if decisions[Decision.EXHAUSTED]:
-            yield _("It holds %(letters)s with no sends or time left.") % count(decisions[Decision.EXHAUSTED])
+            yield _("It holds %(letters)s with no recoveries or time left.") % count(decisions[Decision.EXHAUSTED])
         for decision, letters in decisions.items():
             if self.policy.is_automatic and decision not in (*SENDING, Decision.EXHAUSTED):
                 yield f"{_('For now, it skips %(letters)s:') % count(letters)} {decision.general_sentence}"
             elif decision is Decision.AWAITS_HANDLER:
-                yield _("A handler that appears still recovers %(letters)s.") % count(letters)
+                yield _("It still recovers %(letters)s once a worker has the task.") % count(letters)
         if unparsed := self.simulation.counts.get(Effect.UNPARSED):
             yield _("It may also apply to %(letters)s whose error no worker has parsed yet.") % count(unparsed)
         if others := self.simulation.automated_by_others:
@@ -130,26 +130,26 @@ class Preview:
         ) % {"times": _format_range(f"{slow.times:,}", f"{fast.times:,}"), "duration": _format_range(*durations)}
         if slow.times < policy.max_recoveries:
             yield _("It may not reach the limit, because a letter is held a day after it first fell due.")
-        yield _("In a group that keeps failing, letters take turns, one each minute, so each may get fewer sends.")
+        yield _("In a group that keeps failing, letters take turns, one each minute, so each may be sent less often.")
         yield self._describe_retries(count_sends(policy, 0).times)
         if policy.source in ("", *SOURCES):
-            yield _("In the built-in queues, each new build adds one send.")
+            yield _("In the built-in queues, each new build adds one recovery.")
         if policy.cause == Cause.TERMINAL:
             yield _("These tasks raised Terminal, to say that another attempt cannot succeed. It sends them anyway.")
         if policy.error_class or policy.error_code:
             yield _("A letter that fails with another error leaves this policy.")
         if not is_recovery_enabled():
-            yield _("Nothing is sent at the moment, because the recovery schedule is disabled.")
+            yield _("Policies send nothing at the moment, because automatic recovery is switched off.")
 
     def _describe_retries(self, sends: int) -> str:
         failures = load_section("policy attempts", self._list_matches).value or {}
         attempts = max(failures.values(), default=0)
         if not attempts:
-            return _("Each send gets the task's own retries.")
+            return _("Each recovery gets the task's own retries.")
         return _(
-            "Each send gets the task's own retries. Attempts seen so far: up to %(attempts)s."
-            " That makes up to %(sends)s × %(attempts)s = %(runs)s more runs."
-        ) % {"attempts": f"{attempts:,}", "sends": f"{sends:,}", "runs": f"{sends * attempts:,}"}
+            "Each recovery gets the task's own retries. Attempts seen so far: up to %(attempts)s."
+            " That makes up to %(sends)s × %(attempts)s = %(total)s more attempts."
+        ) % {"attempts": f"{attempts:,}", "sends": f"{sends:,}", "total": f"{sends * attempts:,}"}
 
     def _count(self, count: int) -> dict[str, str]:
         return {"letters": format_open_letters(count, self.simulation)}
@@ -196,7 +196,7 @@ class Preview:
             return _describe_unseen_error(policy, known.list_errors(letters))
         matches = list(self._list_matches())
         if not matches and (error or policy.cause or policy.failure_reason is not None):
-            return _("No letter has had this cause and reason together with the other values.")
+            return _("No letter has had the values under “Advanced” together with the others.")
         winner_ids = choose_policies(matches, self.policies)
         winners = [each for each in self.policies if each.pk in winner_ids]
         if winners and policy not in winners:

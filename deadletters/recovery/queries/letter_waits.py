@@ -22,7 +22,7 @@ class LetterWait:
 
     Attributes:
         sentence: Why the letter waits and, if it needs a person, what to do. Masked plain text.
-        policy_id: The letter's policy, if that explains the wait. `policy_name` is not masked.
+        policy_id: The letter's policy, if that explains the wait.
         earlier_letter_id: The letter of its stream that has to go first.
         error: The masked error after which a recovery is retrying.
     """
@@ -33,7 +33,6 @@ class LetterWait:
     until: datetime | None
     run_id: UUID | None
     policy_id: int | None
-    policy_name: str | None
     max_recoveries: int | None
     sends_left: int | None
     earlier_letter_id: UUID | None
@@ -62,7 +61,6 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
         until=wait.waits_until,
         run_id=wait.run_id,
         policy_id=wait.policy_id if has_policy and wait.decision not in _NOT_BY_POLICY else None,
-        policy_name=wait.policy_name,
         max_recoveries=wait.max_recoveries,
         sends_left=wait.sends_left,
         earlier_letter_id=earlier_letter_id,

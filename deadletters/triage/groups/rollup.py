@@ -10,7 +10,16 @@ from django.db.models import Exists, OuterRef
 from django.db.models.functions import Now
 
 from deadletters.contents.errors.fingerprints import SQL_VERSION
-from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupHour, GroupState, HourlyTotal, MinuteTotal
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupAlias,
+    GroupHour,
+    GroupMinute,
+    GroupState,
+    HourlyTotal,
+    MinuteTotal,
+)
 from deadletters.triage.letters import descriptions
 from queues.db import execute, fetch_value
 
@@ -19,7 +28,7 @@ DESCRIBE_BATCH_SIZE = 200
 DESCRIBE_SECONDS = 5
 """Hostile errors are slow to mask, and must not keep the next roll-up waiting."""
 TREND_RETENTION = timedelta(days=90)
-MINUTE_RETENTION = timedelta(hours=2)
+MINUTE_RETENTION = timedelta(hours=25)
 NEW_GROUP_PERIOD = timedelta(hours=24)
 
 
@@ -77,6 +86,7 @@ def cleanup() -> None:
     replace_samples([*outdated[:DELTA_BATCH_SIZE], *GroupAlias.objects.values_list("group", flat=True).distinct()])
     for model in (GroupHour, HourlyTotal):
         model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
-    MinuteTotal.objects.filter(minute__lt=Now() - MINUTE_RETENTION).delete()
+    for by_minute in (GroupMinute, MinuteTotal):
+        by_minute.objects.filter(minute__lt=Now() - MINUTE_RETENTION).delete()
     groups = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - NEW_GROUP_PERIOD)
     groups.update(state=GroupState.ONGOING, state_at=Now())

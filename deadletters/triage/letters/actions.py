@@ -36,9 +36,10 @@ class Action:
         values: The new values of the letter's columns. A function is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
         past_label: The label in the past tense. It is followed by a number of letters.
-        description: The effect, for confirmation pages and `--help`.
+        description: The effect, in one sentence. It is shown wherever the action is chosen, and in `--help`.
         undo: The name of the action that reverses this one.
-        is_destructive: The letter's page asks for a reason first.
+        is_destructive: The button that confirms the action is red.
+        shows_effect: The letter's page shows `description` first, even if the action needs no input.
         needs_reason: A reason is required. Lists offer the action only in bulk, and only if filtered by status.
         has_button: False if the dashboard does not offer the action.
         icon: The name of an icon.
@@ -57,6 +58,7 @@ class Action:
     description: Any = ""
     undo: str = ""
     is_destructive: bool = False
+    shows_effect: bool = False
     needs_reason: bool = False
     has_button: bool = True
     icon: str = ""
@@ -90,6 +92,11 @@ class Action:
 
     def get_values(self) -> dict[str, Any]:
         return {name: value() if callable(value) else value for name, value in self.values.items()}
+
+    @property
+    def has_form(self) -> bool:
+        """True if the action's button on a letter's page opens a form, instead of acting at once."""
+        return bool(self.fields or self.needs_reason or self.shows_effect)
 
     @property
     def cancels_recovery(self) -> bool:
@@ -129,8 +136,9 @@ _TABLE = (
         statuses=get_statuses(Event.HOLD, Event.CANCEL),
         values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
         past_label=_("Held"),
-        description=_("Held letters are not retried automatically until they are released."),
+        description=_("Stops automatic recovery until a person releases the hold."),
         undo="release",
+        shows_effect=True,
         icon="state-held",
         key="h",
     ),
@@ -141,8 +149,9 @@ _TABLE = (
         statuses=(*get_statuses(Event.RELEASE), RECOVERING),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Released"),
-        description=_("Released letters follow their policy again, with its whole limit."),
+        description=_("Ends the hold, so the policy applies again with its whole limit."),
         undo="hold",
+        shows_effect=True,
         key="h",
     ),
     Action(
@@ -152,9 +161,10 @@ _TABLE = (
         statuses=get_statuses(Event.GIVE_UP, Event.CANCEL),
         values={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED, "recovery_status": GIVEN_UP},
         past_label=_("Gave up"),
-        description=_("The letters are closed, and streams that they block continue without them."),
+        description=_("Closes letters without recovering them, and unblocks their streams."),
         undo="reopen",
         is_destructive=True,
+        shows_effect=True,
         icon="state-given-up",
     ),
     Action(
@@ -164,7 +174,7 @@ _TABLE = (
         statuses=get_statuses(Event.REOPEN, to=OPEN),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN},
         past_label=_("Reopened"),
-        description=_("Reopened letters can be recovered again."),
+        description=_("Opens letters again, so that they can be recovered."),
         undo="give_up",
     ),
     Action(
@@ -197,7 +207,7 @@ _TABLE = (
         permission=permissions.TRIAGE,
         fields=("muted_until", "muted_until_generation"),
         past_label=_("Muted"),
-        description=_("Automatic retries wait until the time has passed and the build is deployed."),
+        description=_("Pauses automatic recovery, and asks nobody to act, until the mute ends."),
         icon="mute",
     ),
     Action(

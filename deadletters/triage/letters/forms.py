@@ -98,8 +98,8 @@ class GroupTriageForm(TriageForm):
         choices=[(state.value, state.label) for state in SETTABLE_STATES],
     )
     fixed_in_generation = LineField(
-        label=_("Fixed in build"),
-        help_text=_("Required for the state “fixed”. Letters are retried on this build."),
+        label=_("Resolved in build"),
+        help_text=_("Required for the state “fixed”. Letters are recovered on this build."),
         max_length=200,
     )
     operator_disposition = forms.TypedChoiceField(

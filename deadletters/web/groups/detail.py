@@ -24,7 +24,7 @@ from deadletters.conf import conf
 from deadletters.models import FailureGroup, GroupState
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.triage.groups import links
-from deadletters.triage.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
+from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
 from deadletters.triage.groups.queries.mutes import has_mute, may_have_mute
 from deadletters.triage.groups.queries.next_steps import list_next_steps
 from deadletters.triage.groups.services import ends_own_decision
@@ -41,7 +41,7 @@ from deadletters.web.common.http import report_cancellation, wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import add_source, check_source_param, get_source_filter
 from deadletters.web.common.users import get_owner_warning
-from deadletters.web.groups.forms import ACTION_FORMS, GroupActionForm
+from deadletters.web.groups.forms import ACTION_FORMS, EFFECTS, GroupActionForm
 
 MAX_LETTERS = 10
 MAX_RUNS = 5
@@ -49,7 +49,7 @@ MAX_RUNS = 5
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(trend=one_of(span.name for span in trends.GROUP_SPANS), source=check_source_param)
+@allow_params(trend=one_of(span.name for span in trends.SPANS), source=check_source_param)
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Show a group, or only its first screen when htmx polls. A merged ID redirects to the combined group."""
     group = _get_group_or_404(group_id)
@@ -153,7 +153,7 @@ def _get_header_context(
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),
         (_("Muted only for"), is_muted and group.muted_sources),
-        (_("Fixed only for"), group.state == GroupState.FIXED and group.fixed_sources),
+        (_("Resolved only for"), group.state == GroupState.FIXED and group.fixed_sources),
     )
     filters = LetterFilter(group=str(group.pk), source=source_filter.source)
     return {
@@ -161,14 +161,16 @@ def _get_header_context(
         "group": described(group),
         "row": row,
         "holders": lookup.get_groups_by_id(group.held_with).values(),
-        "manual_links": recent.list_manual_links(group.pk) if group.state == GroupState.FIXED else [],
         "is_muted": is_muted,
         "forms": forms,
         "filters": filters,
         "source": source_filter.source,
         "action": add_source(reverse("deadletters:group_triage", args=[group.pk]), source_filter),
         "now": now,
+        "effects": EFFECTS,
         "has_alert_channels": bool(conf().alert_channels),
+        "changeable_sources": get_allowed_sources(request.user, permissions.CHANGE_POLICY, permissions.RECOVER),
+        "addable_sources": get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER),
         "limited_decisions": [(label, sources) for label, sources in decisions if sources],
     }
 
@@ -218,15 +220,22 @@ def _list_actions(group: FailureGroup, row: group_rows.GroupRow, *, is_muted: bo
 def _get_figures_context(
     request: HttpRequest, row: group_rows.GroupRow, filters: LetterFilter, now: datetime
 ) -> dict[str, Any]:
-    span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), row.last_seen_at or now, now=now)
+    trend = trends.get_group_trend(row.group, request.GET.get("trend", ""), now=now, source=row.source)
+    # Workers count calls by the hour, which is too coarse for the shorter spans.
+    rates_start = min(span.axis(now).start for span in (trend.span, trends.LAST_DAY))
     newest = recent.get_recent_letters(filters)
+    steps = load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now))
+    waits = [wait for step in steps.value or () for wait in step.waits]
+    # The waits add a task whose letters are all older than the newest.
+    letter_ids = [*(letter.pk for letter in newest.letters), *(wait.letter_id for wait in waits)]
     return {
         "newest": newest,
-        "rates": rates.get_rates(row, newest.letters, span.axis(now).start, now),
-        "spans": trends.GROUP_SPANS,
-        "span": span,
-        "chart": trends.get_group_trend(row.group, span, now=now, source=row.source),
-        "steps": load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now)),
+        "rates": rates.get_rates(row, newest.letters, rates_start, now),
+        **trend._asdict(),
+        "steps": steps,
+        "manual_links": recent.list_manual_links(newest.letters) if row.group.state == GroupState.FIXED else [],
+        "has_automatic_step": any(wait.is_automatic for wait in waits),
+        "coverage": coverage.get_coverage(letter_ids),
         "waiting_runs": list_waiting_runs(row.group.pk, row.source, now),
     }
 
@@ -257,14 +266,6 @@ def _render_page(
     sample = lookup.get_sample_letter(sample_id)
     group_url = (conf().base_url or request.build_absolute_uri("/")).rstrip("/") + group.get_absolute_url()
     all_ids = lookup.list_ids(group)
-    runs = list_group_runs(group.pk, all_ids)
-    recoveries = [
-        recovery_history.PastRecovery(
-            kind=row.run.kind, actor=row.run.actor, started_at=row.run.created_at, totals=row.totals
-        )
-        for row in runs
-    ]
-    recoveries += recovery_history.get_single_recoveries(newest.letters)
     context = {
         **header,
         **_get_notes_context(request, group),
@@ -273,8 +274,7 @@ def _render_page(
         "comparisons": links.list_comparisons(header["row"]),
         "fingerprints": lookup.get_fingerprints(group),
         "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),
-        "runs": runs[:MAX_RUNS],
-        "recovery_summaries": recovery_history.summarize_recoveries(recoveries),
+        "runs": list_group_runs(group.pk, all_ids)[:MAX_RUNS],
         "timeline": timeline.for_group(all_ids),
         "audit_query": AuditFilter(group=str(group.pk)).query(),
         "commands": cli_hints.for_group(request, header["row"], header["source"]),

@@ -27,13 +27,23 @@ from queues.masking.text import mask_text
 UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None}
 MUTE_DURATIONS = {"1h": timedelta(hours=1), "24h": timedelta(hours=24), "7d": timedelta(days=7)}
 
+EFFECTS = {
+    "hold": _(
+        "Stops automatic recovery of the group’s letters, including new ones, until you release it, while its "
+        "incidents are still announced."
+    ),
+    "mute": _("Silences the group’s notifications and pauses its automatic recovery until the mute ends."),
+    "resolve": _("Marks the error as gone without closing any letter, so that a new failure is a regression."),
+}
+"""What each action does, shown where it is chosen."""
+
 _FIELD_LABELS = {
     "state": _("State"),
     "is_held": _("Held"),
     "owner": _("Owner"),
     "muted_until": _("Muted until"),
     "muted_until_generation": _("Muted until build"),
-    "fixed_in_generation": _("Fixed in build"),
+    "fixed_in_generation": _("Resolved in build"),
     "ticket": _("Ticket"),
     "runbook": _("Runbook"),
 }
@@ -116,7 +126,6 @@ class MuteForm(GroupActionForm):
 
     condition = forms.ChoiceField(
         label=_("Mute"),
-        help_text=_("A muted group is not retried automatically and is hidden from the overview."),
         choices={
             "1h": _("For 1 hour"),
             "24h": _("For 24 hours"),
@@ -148,15 +157,15 @@ class UnmuteForm(GroupActionForm):
 
 class HoldForm(GroupActionForm):
     name = "hold"
-    success_message = _("Group held. Its open letters and any new ones will be held within seconds.")
+    success_message = _("Group held. Its letters follow within seconds.")
     values = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
 
-    reason = ReasonField(help_text=_("Holds the group's open letters and any new ones until you release the group."))
+    reason = ReasonField()
 
 
 class ReleaseForm(GroupActionForm):
     name = "release"
-    success_message = _("Group released. Its letters will be reopened within seconds.")
+    success_message = _("Group released. Its letters follow within seconds.")
     values = {"operator_disposition": Disposition.NONE.value}
 
 
@@ -164,15 +173,15 @@ class ResolveForm(GroupActionForm):
     """A new failure does not change a group's row version, so this form also checks the number of open letters."""
 
     name = "resolve"
-    success_message = _("Group resolved. It will be marked as regressed if the error occurs again.")
+    success_message = _("Group resolved.")
 
     open_count = forms.IntegerField(widget=forms.HiddenInput, min_value=0)
     fixed_in_generation = GroupTriageForm.copy_field(
         "fixed_in_generation",
-        label=_("Fixed in build (optional)"),
+        label=_("Resolved in build (optional)"),
         help_text=_(
-            "Open letters are retried once all workers run this build, unless they have a warning or a linked task"
-            " without an automatic policy. Without a build, they stay open."
+            "When all workers run this build, open letters are recovered, unless they have a warning or a linked task"
+            " without an automatic policy."
         ),
     )
 

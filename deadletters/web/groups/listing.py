@@ -1,6 +1,7 @@
 """The group list, and the actions on the groups that are selected in it."""
 
 import re
+from dataclasses import replace
 from datetime import datetime
 from http import HTTPStatus
 from typing import Any
@@ -34,7 +35,7 @@ from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import get_referring_page, report_cancellation, wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.sources import check_source_param, get_source_filter
-from deadletters.web.groups.forms import BulkTriageForm, MergeForm, SeenGroup
+from deadletters.web.groups.forms import EFFECTS, BulkTriageForm, MergeForm, SeenGroup
 
 NEW_GROUPS_CAP = 100
 
@@ -57,7 +58,7 @@ def group_list(request: HttpRequest) -> HttpResponse:
         context |= {"filters": GroupFilter(), "values": request.GET.dict(), "source": "", "error": error_message(error)}
         return render(request, template, context, status=HTTPStatus.BAD_REQUEST)
 
-    context |= {"filters": filters, "values": vars(filters), "source": filters.source}
+    context |= {"filters": filters, "values": vars(filters), "source": filters.source, "effects": EFFECTS}
     if not filters.is_by_error:
         context["page"] = message_types.get_page(filters)
         context["sorts"] = {name: GROUP_SORTS[name] for name in TYPE_SORTS}
@@ -65,7 +66,8 @@ def group_list(request: HttpRequest) -> HttpResponse:
         if not is_fragment:
             visits.record_visit(request.session)
             context["suggestions"] = listing.get_suggestions()
-        context["page"] = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
+        page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
+        context["page"] = replace(page, rows=group_rows.add_waits(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
     return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
 
@@ -87,9 +89,10 @@ def refresh_rows(request: HttpRequest) -> HttpResponse:
     groups = lookup.get_groups_with_notes([UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))])
     filters, previous_visit = get_source_filter(request), visits.get_previous_visit(request.session)
     source = filters.source_table
+    rows = group_rows.build_rows(groups, now=now, previous_visit=previous_visit, source=source)
     context = {
         "source": filters.source,
-        "rows": group_rows.build_rows(groups, now=now, previous_visit=previous_visit, source=source),
+        "rows": group_rows.add_waits(rows, now=now, source=source),
         "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0,
         "cap": NEW_GROUPS_CAP,
         "now": now,

@@ -61,11 +61,11 @@ def describe_state(letter: DeadLetter) -> dict[str, str]:
     """Return the values that can cause a conflict, as masked text by label."""
     values = {
         _("Status"): letter.get_recovery_status_display(),
-        _("Times dead-lettered"): letter.occurrence_count,
+        _("Failures"): letter.occurrence_count,
         _("Error"): get_error_line(mask_field(letter.error_text)),
         _("Payload version"): letter.edited_version or 1,
         _("Destination"): letter.destination,
-        _("Decision"): letter.get_operator_disposition_display(),
+        _("Requested"): letter.get_operator_disposition_display(),
         _("Owner"): letter.owner,
         _("Muted until"): letter.muted_until
         and dates.format_with_utc(letter.muted_until, timezone.get_current_timezone()),

@@ -46,12 +46,10 @@ RECOVER_MESSAGES = {
     RecoverResult.GIVEN_UP: gettext_lazy("Not sent: the letter was given up. Reopen it first."),
     RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already in the queue."),
     RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
-    RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already redelivered this letter at %(at)s."),
+    RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already sent this letter at %(at)s."),
     RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination. Its page says what to do."),
     RecoverResult.HAS_WARNINGS: gettext_lazy("Not sent: %(warnings)s To send it anyway, recover it on its own page."),
-    RecoverResult.SAME_CALL_RUNNING: gettext_lazy(
-        "Not sent: a run is sending an identical call. Wait for its outcome."
-    ),
+    RecoverResult.SAME_CALL_RUNNING: gettext_lazy("Not sent: a run is sending an identical call. Wait for its result."),
     RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
     RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again later."),
 }
@@ -146,9 +144,9 @@ def describe_triage(action: Action, letter: DeadLetter, changed: services.Change
     if changed.cancellation.withdrawn:
         return f"{action.past_label} {letter_count(1)}. {changed.cancellation.describe()}"
     if changed.cancellation:
-        return " ".join([changed.cancellation.describe(), _("The decision applies unless the recovery succeeds.")])
+        return " ".join([changed.cancellation.describe(), _("Your change applies unless the recovery succeeds.")])
     if letter.recovery_status == RecoveryStatus.RECOVERING and "operator_disposition" in changed.after:
-        return _("Saved. The decision applies if the message fails again.")
+        return _("Saved. It applies if the task fails again.")
     if action.fields and all(value in EMPTY_VALUES for value in changed.after.values()):
         return _("Cleared.")
     return f"{action.past_label} {letter_count(1)}."

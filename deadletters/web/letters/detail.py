@@ -31,6 +31,7 @@ from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import ACTIONS, Action, get_buttons
 from deadletters.triage.letters.queries import detail as queries
 from deadletters.triage.letters.queries import related, streams, timeline
+from deadletters.triage.letters.queries.attempts import count_attempts
 from deadletters.triage.letters.services.edit import get_edit_restriction
 from deadletters.triage.letters.tasks import describe_task
 from deadletters.web.common import cli_hints
@@ -116,7 +117,7 @@ def render_letter(
     context = _get_context(request, letter) | extra
     if triage_form:
         action = triage_form.action
-        if action.name in context["triage_forms"] and (action.fields or action.is_destructive or action.needs_reason):
+        if action.name in context["triage_forms"] and (action.has_form):
             context["triage_forms"][action.name] = triage_form
         else:
             context["rejected_form"] = triage_form
@@ -165,10 +166,7 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
         *((f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer[1:])}) for pointer in headers),
         *([("error", _("The error"))] if MASK in (contents.error or "") else []),
         *((f"detail:{pointer}", _("Failure %(name)s") % {"name": display_name(pointer)}) for pointer in detail),
-        *(
-            (f"occurrence:{number}", _("The errors of occurrence %(number)s") % {"number": number})
-            for number in numbers
-        ),
+        *((f"occurrence:{number}", _("The errors of failure %(number)s") % {"number": number}) for number in numbers),
         ("bytes", _("The first 4,096 bytes of the raw payload")),
     ]
 
@@ -179,6 +177,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     history = timeline.for_letter(letter, before)
     wait = get_wait(letter, now=now)
     contents = mask_letter(letter)
+    task = describe_task(letter.message_type, contents)
     is_decoded = letter.origin is not None and contents.payload.is_decoded
     headline = mask_error_line(letter.error_text or "")
     builds = [*(occurrence.generation for occurrence in records.occurrences), *letter.retried_on_generations]
@@ -190,8 +189,9 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "headline": headline,
         "is_one_line_error": "\n" not in (letter.error_text or "").strip(),
         "contents": contents,
-        "task": describe_task(letter.message_type, contents),
+        "task": task,
         "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
+        "attempts": count_attempts(letter, records.occurrences, retries=task.retries if task else 0),
         "wait": wait,
         "eta": get_eta(letter) if is_recoverable(letter) else None,
         "stream": streams.get_stream_context(letter),

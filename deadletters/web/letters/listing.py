@@ -13,7 +13,7 @@ from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters import SIZES, LetterFilter
-from deadletters.base.filters.search import MAX_SEARCH, SEARCH_FIELDS, format_search, parse_search
+from deadletters.base.filters.search import MAX_SEARCH, OFFERED_KEYS, SEARCH_FIELDS, format_search, parse_search
 from deadletters.models import DeadLetter
 from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.triage.letters.queries import counts, listing
@@ -108,7 +108,7 @@ def _render_list(
         "filter_objects": get_filter_objects(filters),
         "search": search.strip()[:MAX_SEARCH],
         "max_search": MAX_SEARCH,
-        "search_fields": SEARCH_FIELDS,
+        "search_fields": {key: SEARCH_FIELDS[name] for name, key in OFFERED_KEYS.items()},
         "error": error,
         **get_views_context(request, filters),
     }

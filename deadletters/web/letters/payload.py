@@ -157,9 +157,9 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             row_version=letter.row_version,
         )
         if result.purged:
-            messages.success(request, _("Letter purged. The audit log records who purged it and why."))
+            messages.success(request, _("Letter deleted. The audit log records who deleted it and why."))
             return redirect("deadletters:letter_list")
-        message = _("The letter was not purged: %(reason)s.") % {"reason": _(result.skipped[letter.pk])}
+        message = _("The letter was not deleted: %(reason)s.") % {"reason": _(result.skipped[letter.pk])}
         form.add_error(None, ValidationError(message, code="conflict"))
     context = {
         "letter": letter,

@@ -60,7 +60,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     accept_logged_errors = forms.BooleanField(
         label=_("Accept logged errors"),
         help_text=_(
-            "A Celery task that logs an error and returns is closed as Redelivered (unconfirmed) instead of failing. "
+            "A Celery task that logs an error and returns is closed as Unconfirmed instead of failing. "
             "This accepts any error, even that of an outage. Tasks in fail_on_logged_error still fail."
         ),
         required=False,
@@ -82,15 +82,15 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     reason = ReasonField()
 
     canary = forms.IntegerField(
-        label=_("Canary size"),
-        help_text=_("Letters to try first. 0 for no canary."),
+        label=_("Canaries"),
+        help_text=_("Letters to try first. 0 for none."),
         min_value=0,
         max_value=plan.MAX_CANARY,
         required=False,
     )
     ramp = forms.FloatField(
-        label=_("Window growth factor"),
-        help_text=_("0 goes straight to the maximum in flight."),
+        label=_("Growth factor"),
+        help_text=_("How fast the run speeds up as letters are recovered. 0 for full speed after the canaries."),
         min_value=0,
         max_value=plan.MAX_RAMP,
         required=False,
@@ -103,8 +103,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         required=False,
     )
     in_flight = forms.IntegerField(
-        label=_("Maximum in flight"),
-        help_text=_("Letters awaiting an outcome."),
+        label=_("Letters at a time"),
+        help_text=_("The most that are recovering at once."),
         min_value=1,
         max_value=plan.MAX_IN_FLIGHT,
         required=False,
@@ -114,14 +114,14 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     )
     stop_percent = forms.FloatField(
         label=_("Failure rate (%)"),
-        help_text=_("Also required for a stop."),
+        help_text=_("The run stops only if this is reached too."),
         min_value=0.01,
         max_value=100,
         required=False,
     )
     deadline_minutes = forms.IntegerField(
         label=_("Timeout (minutes)"),
-        help_text=_("For each letter."),
+        help_text=_("How long to wait for each result."),
         min_value=1,
         max_value=plan.MAX_DEADLINE_SECONDS // 60,
         required=False,

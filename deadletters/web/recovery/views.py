@@ -170,7 +170,7 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
     actions: dict[str, tuple[Callable[..., Cancellation | None], str]] = {
         "pause": (
             services.pause,
-            _("Paused the run. Queued recoveries wait for Resume. Those that have left will still complete."),
+            _("Paused the run. Its letters wait for Resume. Recoveries that have left will still complete."),
         ),
         "resume": (services.resume, _("Resumed the run.")),
         "end_wait": (partial(services.end_wait, seen_at=form.cleaned_data["seen_at"]), _("Ended the wait.")),

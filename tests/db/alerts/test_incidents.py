@@ -150,7 +150,7 @@ def test_leftover_letter_is_mentioned_but_not_counted(fail_payment):
     (start,) = check()
 
     assert ": 2 open." in start.body
-    assert "1 letter left unfinished" in start.body
+    assert f"a person is still needed for {PAYMENT}" in start.body
 
 
 @pytest.mark.slow
@@ -348,7 +348,9 @@ def test_history_is_not_announced_but_the_next_failure_is(orders, fail_payment):
     assert check() == []
 
     dead_letter_messages(1)
-    assert check_gists() == [(NOBODY, STARTED)]
+    (start,) = check()
+    assert get_gist(start.title, start.body) == (NOBODY, STARTED)
+    assert "1 letter left from before" in start.body
 
 
 @pytest.mark.parametrize("is_from_before_the_rule", [True, False])

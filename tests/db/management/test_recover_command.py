@@ -14,7 +14,6 @@ from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.progress import STATE_LABELS
 from deadletters.triage.groups.refingerprint import update_groups
 from queues import Terminal, handles, send
 from tests.support.budgets import AMPLE_SECONDS
@@ -293,7 +292,7 @@ def test_list_and_show_runs(fail_messages, flaky):
     (summary,) = parse_json_lines(run("runs", "show", first, "--json"))
     assert (summary["letters"], summary["new_matches"]) == (3, 0)
     assert first in run("runs", "list").out
-    assert f"3 {STATE_LABELS['waiting']}" in run("runs", "show", first).out
+    assert "3 waiting" in run("runs", "show", first).out
     assert len(parse_json_lines(run("runs", "items", first, "--limit=2", "--json"))) == 2
     assert len(run("runs", "items", first).out.splitlines()) == 3
 

@@ -125,7 +125,7 @@ def test_reasons_are_counted():
 
     assert runs.count_reasons(run.pk) == [
         ("skipped", ItemReason.CHANGED.label, 2),
-        ("skipped", "an operator has placed a hold", 1),
+        ("skipped", "a person has placed a hold, so nothing is recovered automatically until it is released", 1),
     ]
 
 

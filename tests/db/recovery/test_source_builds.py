@@ -225,16 +225,16 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
     fail("billing", "1.1"), fail("partner", "p1", failure=OTHER_ERROR)
     create_worker("shop", build="1.2")
     builds.check()
-    group, span, now = FailureGroup.objects.get(title="ValueError"), trends.GROUP_SPANS[0], timezone.now()
+    group, span, now = FailureGroup.objects.get(title="ValueError"), "24h", timezone.now()
 
     def get_labels(chart):
         return sorted(mark.label.partition(",")[0] for mark in chart.marks)
 
-    assert get_labels(trends.get_overall_trend(span, now=now)) == ["1.1 (billing)", "1.2 (shop)", "p1"]
-    assert get_labels(trends.get_overall_trend(span, now=now, source="shop")) == ["1.2 (shop)"]
-    assert get_labels(trends.get_group_trend(group, span, now=now)) == ["1.1 (billing)"]
+    assert get_labels(trends.get_overall_trend(span, now=now).chart) == ["1.1 (billing)", "1.2 (shop)", "p1"]
+    assert get_labels(trends.get_overall_trend(span, now=now, source="shop").chart) == ["1.2 (shop)"]
+    assert get_labels(trends.get_group_trend(group, span, now=now).chart) == ["1.1 (billing)"]
     partners = FailureGroup.objects.exclude(pk=group.pk).get()
-    assert get_labels(trends.get_group_trend(partners, span, now=now)) == ["p1"]
+    assert get_labels(trends.get_group_trend(partners, span, now=now).chart) == ["p1"]
     assert [is_live for _build, is_live in get_latest_builds("shop")] == [True]
 
 

@@ -27,7 +27,6 @@ from deadletters.models import (
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.runs import get_run
-from deadletters.reports.overview import get_summary
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.groups.services import change_group
@@ -153,7 +152,6 @@ def test_recovery_between_attempts_is_withdrawn_and_its_stream_continues(work, o
     work.drain()
 
     assert (work.payloads, letter.occurrences.get().outcome) == ([0, "next"], "withdrawn")
-    assert get_summary(now=timezone.now()).completed == 0
 
 
 @pytest.mark.django_db(transaction=True)

@@ -9,13 +9,12 @@ from hypothesis import strategies as st
 
 from deadletters.base.filters import ItemCursor, ItemFilter, RunFilter
 from deadletters.base.filters.runs import ITEM_STATES
-from deadletters.recovery.progress import STATE_LABELS, Progress, format_duration, meter
+from deadletters.recovery.progress import Progress, format_duration, meter
 
 COUNTS = st.dictionaries(st.sampled_from(list(ITEM_STATES)), st.integers(0, 10**6))
 
 
-def test_every_item_state_has_a_label_and_a_segment() -> None:
-    assert set(STATE_LABELS) == set(ITEM_STATES)
+def test_every_item_state_has_a_segment() -> None:
     assert len(meter(dict.fromkeys(ITEM_STATES, 1), width=100, height=10).segments) == len(ITEM_STATES)
 
 

@@ -439,7 +439,7 @@ def test_mute_does_not_hide_sources_that_join_later_from_the_overview(member):
     assert [row.sources for row in get_backlog(now=timezone.now()).needing_person] == [[OUTBOX]]
 
 
-@pytest.mark.parametrize(("changes", "label", "action"), [(HOLD, "Held", "release"), (FIXED, "Fixed", "reopen")])
+@pytest.mark.parametrize(("changes", "label", "action"), [(HOLD, "Held", "release"), (FIXED, "Resolved", "reopen")])
 def test_state_is_shown_for_its_sources_and_their_team_can_end_it(member, client, changes, label, action):
     group = get_group(create_in_group(INBOX))
     change_group(group_id=group.pk, user=member, changes=changes)

@@ -1,4 +1,4 @@
-"""Adding a recovery policy or an alert rule from the page of a group."""
+"""The policies that a group's page names, and adding a policy or an alert rule from there."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -8,15 +8,24 @@ from django.contrib.auth.models import Group
 from django.utils import timezone
 
 from deadletters.lifecycle.policies import apply
-from deadletters.models import DeadLetter, GroupFingerprint, RecoveryPolicy, SourceLimit
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupFingerprint,
+    RecoveryPolicy,
+    RecoveryStatus,
+    SourceLimit,
+)
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
+from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
 from tests.support.notifications import check_alerts
 from tests.support.protocol import RemoteWorker
 from tests.support.scheduling import create_grouped_letter, refreshed, scan
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -97,7 +106,7 @@ def test_list_names_a_reason_like_the_form(lead):
 
 
 def test_link_opens_the_policy_that_the_letters_already_have(lead):
-    url = get_offers(lead, create_letter())[0]
+    url = get_offers(lead, create_letter(cause="terminal"))[0]
     lead.post(url, get_form_data(lead.get(url), FORM))
 
     response = lead.get(url, follow=True)
@@ -119,14 +128,18 @@ def test_prefilled_policy_selects_only_the_error_of_the_group(lead):
 
 def test_masked_error_code_is_not_prefilled(lead):
     secret = uuid4().hex
-    letter = create_letter(payload=f'{{"password": "{secret}"}}', error_class="auth.Wrong", error_code=secret)
+    letter = create_letter(
+        payload=f'{{"password": "{secret}"}}', cause="terminal", error_class="auth.Wrong", error_code=secret
+    )
 
     assert secret not in lead.get(get_offers(lead, letter)[0]).text
 
 
 def test_masked_type_is_not_prefilled(lead):
     secret = uuid4().hex
-    response = lead.get(get_offers(lead, create_letter(message_type=f"amqp://shop:{secret}@broker"))[0])
+    response = lead.get(
+        get_offers(lead, create_letter(cause="terminal", message_type=f"amqp://shop:{secret}@broker"))[0]
+    )
 
     assert secret not in response.text
     assert not select(response, "#policy-letters")
@@ -146,7 +159,7 @@ def test_prefilled_alert_rule_reports_the_next_failure(lead):
 
 
 def test_links_are_offered_only_to_users_who_can_save_the_forms(lead, signed_in):
-    letter = create_letter()
+    letter = create_letter(cause="terminal")
     assert get_offers(signed_in(create_user("otto", "Operators", is_staff=True)), letter) == []
     assert get_offers(signed_in(create_user("leo", "Leads")), letter) == get_offers(lead, letter)[:1]
 
@@ -154,3 +167,59 @@ def test_links_are_offered_only_to_users_who_can_save_the_forms(lead, signed_in)
     assert get_offers(lead, letter) == []
     url = get_offers(lead, RemoteWorker().fail())[0]
     assert lead.post(url, get_form_data(lead.get(url), FORM)).status_code == 302
+
+
+@pytest.fixture
+def policy():
+    return RecoveryPolicy.objects.create(
+        name="Mail", source="billing", message_type="billing.mail", max_recoveries=3, first_delay_seconds=3_600
+    )
+
+
+def open_group(client):
+    """Put all letters into one group, and return its page."""
+    update_groups()
+    group = FailureGroup.objects.first()
+    GroupFingerprint.objects.update(group=group)
+    return client.get(group.get_absolute_url())
+
+
+@pytest.mark.parametrize("status", [RecoveryStatus.PENDING, RecoveryStatus.RECOVERED])
+def test_group_with_a_policy_offers_to_change_it_instead_of_adding_one(lead, policy, status):
+    create_letter(source_table="billing", message_type="billing.mail", status=status)
+
+    response = open_group(lead)
+
+    assert policy.name in get_text(response, "[data-policy]")
+    assert get_links(response, "[data-policy] .button") == [get_url("policy_edit", policy.pk)]
+    assert not select(response, f"#automation a[href^='{get_url('policy_add')}']")
+
+
+@pytest.mark.parametrize(("task", "is_primary"), [("billing.mail", False), ("billing.charge", True)])
+def test_recovering_by_hand_is_secondary_while_a_policy_recovers(lead, policy, task, is_primary):
+    RemoteWorker().fail(type=task)
+
+    (button,) = select(open_group(lead), ".group-actions [data-key=r]")
+
+    assert ("primary" in button.get("class", [])) == is_primary
+
+
+def test_mixed_group_offers_a_policy_for_the_task_that_has_none(lead, policy):
+    worker = RemoteWorker()
+    worker.fail(id="older", type="billing.charge")
+    worker.fail(id="newer", type="billing.mail")
+
+    response = open_group(lead)
+
+    assert "billing.mail" in get_text(response, "[data-policy]")
+    form = lead.get(get_links(response, "#automation a")[0])
+    assert get_form_data(form, FORM)["message_type"] == ["billing.charge"]
+
+
+def test_policy_is_only_named_to_users_who_cannot_change_it(lead, signed_in, policy):
+    RemoteWorker().fail(type="billing.mail")
+    SourceLimit.objects.create(auth_group_id=Group.objects.get(name="Deadletters Leads").pk, sources=["shipping"])
+
+    for client in (lead, signed_in(create_user("otto", "Operators"))):
+        (named,) = select(open_group(client), "[data-policy]")
+        assert not select(named, ".button")

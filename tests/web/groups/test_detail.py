@@ -59,7 +59,9 @@ def test_recover_prepares_a_run_of_the_open_letters(page, group):
     add_letter(group, status=RecoveryStatus.HELD)
     url = get_url("run_create")
 
-    page.post(url, get_form_data(page.get(group.get_absolute_url()), f"#group-header [action='{url}']:has(.primary)"))
+    page.post(
+        url, get_form_data(page.get(group.get_absolute_url()), f"#group-header [action='{url}']:has([data-key=r])")
+    )
 
     assert RecoveryRun.objects.get().snapshot_size == 1
 
@@ -76,7 +78,7 @@ def test_viewer_is_offered_no_actions(signed_in, viewer, group):
     assert not select(signed_in(viewer).get(group.get_absolute_url()), "main form")
 
 
-@pytest.mark.parametrize(("days", "span"), [(0, "24h"), (3, "7d"), (20, "30d")])
+@pytest.mark.parametrize(("days", "span"), [(0, "1h"), (3, "7d"), (20, "30d")])
 def test_chart_covers_the_latest_failure(page, days, span):
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=days))
     refingerprint.update_groups()
@@ -97,15 +99,11 @@ def test_affected_values_come_from_the_newest_letters(page, group, monkeypatch):
     assert "2" in get_text(response, "#breakdown [data-sample]")
 
 
-def test_past_recoveries_cover_runs_and_single_letters(page, group):
+def test_runs_of_the_group_are_linked(page, group):
     letters = [add_letter(group) for _ in range(2)]
     run = create_run(letters, state="finished", states=[ItemState.RECOVERED, ItemState.FAILED_AGAIN], group_id=group.pk)
-    add_letter(group, status=RecoveryStatus.RECOVERED)
 
-    response = page.get(group.get_absolute_url())
-
-    assert [get_text(rate) for rate in select(response, "#recoveries b")] == ["100%", "50%"]
-    assert get_url("run_detail", run) in get_links(response, "#recoveries a")
+    assert get_links(page.get(group.get_absolute_url()), "#runs li a") == [get_url("run_detail", run)]
 
 
 def test_query_count_does_not_grow_with_rows(page, group):
@@ -237,7 +235,7 @@ def test_stale_action_shows_what_changed_and_can_be_repeated(page, operator, gro
     conflict = page.post(get_url("group_triage", group), data)
 
     assert conflict.status_code == 409
-    assert [get_text(value) for value in select(conflict, ".conflict ins")] == ["Ongoing", "PAY-1"]
+    assert [get_text(value) for value in select(conflict, ".conflict ins")] == ["None", "PAY-1"]
     assert FailureGroup.objects.get().runbook is None
     page.post(get_url("group_triage", group), get_action_data(conflict, "links"))
     assert FailureGroup.objects.values_list("ticket", "runbook").get() == ("PAY-1", "wiki")
@@ -295,4 +293,4 @@ def test_invalid_note_is_kept(page, group, headers):
     response = page.post(get_url("group_add_note", group), {"text": text}, headers=headers)
 
     assert response.status_code == 422
-    assert get_text(response, "textarea") == text
+    assert get_text(response, "textarea[name=text]") == text

@@ -9,9 +9,10 @@ from deadletters.common.failures.warnings import CAUGHT_WARNING
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryPolicy, RecoveryStatus, RunState
 from deadletters.triage.groups.queries import next_steps
 from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.web.groups.forms import EFFECTS
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import create_group, submit_action
-from tests.support.html import get_form_data, get_links, get_text, select
+from tests.support.html import HTMX, get_form_data, get_links, get_text, select
 from tests.support.protocol import RemoteWorker, with_warnings
 from tests.support.scheduling import refreshed
 from tests.support.urls import get_url
@@ -50,7 +51,7 @@ def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
     assert get_links(response, ".needs-person a") == [warned.get_absolute_url()]
     (automatic,) = select(response, "#next .automatic")
     assert automatic.time["datetime"] == min(refreshed(letter).next_recovery_at for letter in scheduled).isoformat()
-    assert select(automatic, f"[data-policy='{policy.pk}']")
+    assert select(response, f"#next [data-policy='{policy.pk}']")
     assert secret not in response.text
 
 
@@ -108,3 +109,40 @@ def test_opt_out_is_shown_although_other_letters_of_the_group_raised(page):
 
     assert "billing.charge" in get_text(response, "#setup details[open] pre")
     assert select(response, "#group-header a[href='#setup']")
+
+
+def test_group_list_and_its_poll_quote_the_wait_that_needs_a_person(page):
+    RecoveryPolicy.objects.create(name="Billing", source="billing", max_recoveries=3, first_delay_seconds=3_600)
+    worker = RemoteWorker()
+    worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
+    worker.fail(id="scheduled")
+    open_group(page)
+
+    response = page.get(get_url("group_list"))
+    poll = page.get(select(response, "#group-rows")[0]["hx-get"], headers=HTMX)
+
+    for content in (response, poll):
+        (wait,) = select(content, ".group-wait")
+        assert wait["data-kind"] == "needs_person"
+        assert CAUGHT_WARNING.text in get_text(wait)
+
+
+@pytest.mark.parametrize("action", ["hold", "mute", "resolve"])
+def test_action_says_the_same_effect_on_the_group_page_and_in_the_list(page, action):
+    group = create_group()
+
+    pages = [page.get(url) for url in (group.get_absolute_url(), get_url("group_list"))]
+
+    effects = [get_text(each, f".popover:has([name=action][value={action}]) .effect") for each in pages]
+    assert effects == [str(EFFECTS[action])] * 2
+
+
+def test_giving_up_says_its_effect(page):
+    assert get_text(page.get(create_group().get_absolute_url()), ".popover:has([value=give_up]) .effect")
+
+
+@pytest.mark.parametrize(("state", "chips"), [("ongoing", []), ("fixed", ["Resolved in build 2.1"])])
+def test_group_has_a_chip_only_for_a_state_that_says_something(page, state, chips):
+    group = create_group(state=state, fixed_in_generation="2.1")
+
+    assert [get_text(chip) for chip in select(page.get(group.get_absolute_url()), ".group-heading .chip")] == chips

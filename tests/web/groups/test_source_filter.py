@@ -91,7 +91,7 @@ def test_overview_counts_only_the_source(client, shared):
     values = {name: get_section_value(client, name, **BILLING) for name in SECTIONS}
 
     summary = values["summary"]
-    assert (summary.open, summary.held, summary.last_hour, summary.workers, summary.completed) == (1, 1, 1, 0, 0)
+    assert (summary.open, summary.held, summary.last_hour, summary.workers, summary.recovered) == (1, 1, 1, 0, 0)
     assert summary.oldest.source_table == "billing"
     assert [(row.group, row.open) for row in values["groups"].needing_person] == [(shared, 1)]
     assert values["activity"]["changes"]["letters"] == 2
@@ -99,9 +99,9 @@ def test_overview_counts_only_the_source(client, shared):
     assert values["subjects"] == [{"type": "order", "id": "42", "open": 1}]
     assert values["recovered"].rows == []
     assert values["queues"] == []
-    assert get_section_value(client, "summary", source="shipping").completed == 1
+    assert get_section_value(client, "summary", source="shipping").recovered == 1
     for trend, count in [("1h", 1), ("24h", 2)]:
-        assert get_section_value(client, "failures", trend=trend, **BILLING)["chart"].total == count
+        assert get_section_value(client, "failures", trend=trend, **BILLING).chart.total == count
     for name in SECTIONS:
         assert_links_keep_the_source(get_section(client, name, **BILLING), "")
 

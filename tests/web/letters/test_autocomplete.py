@@ -18,7 +18,7 @@ def get_suggestions(page, text):
 def test_keys_match_by_prefix_or_alias(page):
     assert get_suggestions(page, "st") == ["status:", "stream:"]
     assert get_suggestions(page, "sta") == ["status:"]
-    assert get_suggestions(page, "build") == ["generation:"]
+    assert get_suggestions(page, "build") == ["build:"]
     assert get_suggestions(page, "boom") == []
 
 
@@ -43,10 +43,10 @@ def test_stored_values_are_listed_with_prefix_matches_first(page):
     rollup.roll_up()
 
     types = get_suggestions(page, "type:charge")
-    assert types[0] == "type:Charge.Back"
-    assert set(types[1:]) == {"type:shop.Charge", "type:billing.ChargeCard"}
+    assert types[0] == "task:Charge.Back"
+    assert set(types[1:]) == {"task:shop.Charge", "task:billing.ChargeCard"}
     assert get_suggestions(page, "owner:") == ["owner:olga", "owner:-", "owner:vera"]
-    assert get_suggestions(page, "generation:26") == ["generation:2026.1"]
+    assert get_suggestions(page, "generation:26") == ["build:2026.1"]
     assert get_suggestions(page, "destination:EU") == ["destination:topic/eu"]
     assert get_suggestions(page, "subject:or") == ["subject:order:"]
 
@@ -55,8 +55,8 @@ def test_value_with_spaces_is_quoted(page):
     create_letter(message_type="order placed")
     rollup.roll_up()
 
-    assert get_suggestions(page, "type:ord") == ['type:"order placed"']
-    assert get_suggestions(page, 'type:"order p') == ['type:"order placed"']
+    assert get_suggestions(page, "type:ord") == ['task:"order placed"']
+    assert get_suggestions(page, 'type:"order p') == ['task:"order placed"']
 
 
 def test_secret_and_untypable_values_are_omitted(page):

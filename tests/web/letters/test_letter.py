@@ -198,12 +198,13 @@ def test_next_retry_is_explained(page, fields, state):
     assert select_one(open_letter(page, create_grouped_letter(**fields)), "[data-wait]")["data-wait"] == state
 
 
-def test_next_retry_names_the_policy(page):
-    RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", mode="manual")
+def test_wait_leads_to_the_policy(page):
+    manual = RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", mode="manual")
+    automatic = RecoveryPolicy.objects.get(name="any other reason")
 
-    for message_type, name in (("billing.charge", "Never billing"), ("mail.send", "any other reason")):
+    for message_type, policy in (("billing.charge", manual), ("mail.send", automatic)):
         response = open_letter(page, create_grouped_letter(message_type=message_type, next_recovery_at=NOON))
-        assert name in select_one(response, "[data-wait] [data-policy]").get_text()
+        assert select_one(response, "[data-wait] [data-policy]")["href"].endswith(f"#policy-{policy.pk}")
     requested = create_letter(operator_disposition=Disposition.RETRY_NOW)
     assert not select(open_letter(page, requested), "[data-policy]")
 

@@ -74,7 +74,7 @@ def test_row_summarises_the_letter(page):
     assert get_text(row, ".letter-subject") == "order 42 +2"
     assert "topic/eu" in get_text(row, ".letter-details")
     assert "vera" in get_text(row, ".letter-status")
-    assert "2" in get_text(row, ".letter-repeated")
+    assert select(row, ".letter-repeated")
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ def test_page_shows_the_worker_and_the_workflow(memory, lead):
 
     text = get_text(lead.get(get_url("letter_detail", letter)), "#task")
 
-    for expected in ("orders", "celery@one", "Retries 3", "p-1", "r-1", "g-1 (task 1)", "<i>next → shop.last", "alert"):
+    for expected in ("orders", "celery@one", "p-1", "r-1", "g-1 (task 1)", "<i>next → shop.last", "alert"):
         assert expected in text
 
 

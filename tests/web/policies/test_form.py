@@ -218,8 +218,8 @@ def test_stopping_automation_takes_back_queued_recoveries_at_once(editor, worker
     response = stop(editor, get_ours())
 
     assert worker.claim() == []
-    assert "Withdrew 1 recovery" in editor.client.get(response.url).text
-    assert "1 recovery withdrawn" in describe(get_last_entry())
+    assert "Cancelled 1 recovery" in editor.client.get(response.url).text
+    assert "1 recovery cancelled" in describe(get_last_entry())
 
 
 def test_deletion_says_first_which_letters_other_policies_will_send(editor):
@@ -268,8 +268,8 @@ def test_form_offers_only_the_causes_and_reasons_of_the_source(editor):
         ({"message_type": "billing.chrage", "mode": "manual"}, "billing.chrage"),
         ({"error_class": "Unavailable"}, "bank.Unavailable"),
         ({"error_code": "503"}, "HTTP 503"),
-        ({"error_class": "bank.Unavailable", "failure_reason": "6"}, "reason"),
-        ({"source": "", "cause": "attempts_exhausted"}, "cause"),
+        ({"error_class": "bank.Unavailable", "failure_reason": "6"}, "Advanced"),
+        ({"source": "", "cause": "attempts_exhausted"}, "Advanced"),
         ({"error_code": "HTTP 503"}, "Never 503"),
         ({}, "Never 503"),
     ],

@@ -108,11 +108,11 @@ def test_sends_count_for_the_policy_that_made_them(client):
 
     response = client.get(get_url("policy_list"))
 
-    assert get_text(response, f"#policy-{policy.pk} [data-activity]") == "1 send 1 recovered, 0 failed"
-    assert get_text(response, f"#policy-{later.pk} [data-activity]") == "No sends"
+    assert get_text(response, f"#policy-{policy.pk} [data-activity]") == "1 recovery 1 recovered, 0 failed"
+    assert get_text(response, f"#policy-{later.pk} [data-activity]") == "No recoveries"
     assert get_text(response, f"#policy-{later.pk} [data-open]") == "1"
     pass_time(timedelta(days=8))
-    assert get_text(client.get(get_url("policy_list")), f"#policy-{policy.pk} [data-activity]") == "No sends"
+    assert get_text(client.get(get_url("policy_list")), f"#policy-{policy.pk} [data-activity]") == "No recoveries"
 
 
 def test_move_takes_back_recoveries_and_moving_back_sends_them(client):
@@ -124,10 +124,10 @@ def test_move_takes_back_recoveries_and_moving_back_sends_them(client):
     move(client, "*.charge", "up")
 
     response = client.get(get_url("policy_list"))
-    assert "Withdrew 1 recovery" in get_text(response, ".messages")
-    assert get_text(response, f"#policy-{policy.pk} [data-activity]") == "No sends"
+    assert "Cancelled 1 recovery" in get_text(response, ".messages")
+    assert get_text(response, f"#policy-{policy.pk} [data-activity]") == "No recoveries"
     entry = OperatorAction.objects.get(action="policy_moved")
-    assert describe(entry) == "Moved the policy “*.charge” above “billing.*”, 1 recovery withdrawn"
+    assert describe(entry) == "Moved the policy “*.charge” above “billing.*”, 1 recovery cancelled"
     assert worker.claim() == []
     move(client, "*.charge", "down")
     apply.process_updates(seconds=AMPLE_SECONDS)

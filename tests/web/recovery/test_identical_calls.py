@@ -317,7 +317,8 @@ def test_sending_only_the_newest_is_refused_without_calls_or_receipts(page, sett
     assert bool(select(page.get(run.get_absolute_url()), "[data-no-receipts]")) is is_call
 
 
-def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_send(worker, operator):
+def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_send(worker, operator, monkeypatch):
+    monkeypatch.setattr("deadletters.recovery.gate.RANDOM_ORDER", "position")  # So "a" is the canary.
     add(worker, "ab"), add(worker, "x", args=[1]), add(worker, "z", args=[2])
     run_id = start_run(operator, LETTERS, Plan(wait_seconds=86_400, stop_failures=1))
     worker.send(receipt(publish(worker)[0]["token"]))

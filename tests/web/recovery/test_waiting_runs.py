@@ -112,7 +112,7 @@ def test_run_of_a_policy_shows_no_options_and_no_deadline(page, run):
 
     assert list(get_facts(response)) == ["Waiting since", "Canaries", "Last canary", "Next canary"]
     assert get_text(response, "h1").startswith("Automatic recovery in inbox")
-    assert "canary of" not in get_text(response, "#plan")
+    assert "canaries" not in get_text(response, "#plan")
     assert "holds" in get_text(response, "#run-help")
 
 
@@ -133,7 +133,7 @@ def test_run_says_that_the_schedule_is_disabled(page, run):
 
     response = page.get(run.get_absolute_url())
 
-    assert "schedule is disabled" in get_text(response, "#wait")
+    assert "switched off" in get_text(response, "#wait")
     assert "Next canary" not in get_facts(response)
     assert not select(response, "[value=end_wait]")
 
@@ -166,7 +166,7 @@ def test_letter_shows_its_sends_and_its_next_time(page, run):
     response = page.get(letter.get_absolute_url())
 
     assert get_text(response, "[data-sends]").startswith("Sent 1 of 10 times")
-    assert "outages" in get_text(response, "[data-policy]")
+    assert "outages" in get_text(response, "[data-sentence]")
     assert select(response, "[data-wait=scheduled] time")[0]["datetime"] == letter.next_recovery_at.isoformat()
 
 

@@ -38,7 +38,7 @@ def letter(admin_user):
 def assert_reported(response, letter):
     text = " ".join(map(str, get_messages(response.wsgi_request)))
     assert Cancellation(withdrawn=frozenset([letter.pk])).describe() in text
-    assert "1 recovery withdrawn" in describe(OperatorAction.objects.latest("pk"))
+    assert "1 recovery cancelled" in describe(OperatorAction.objects.latest("pk"))
 
 
 def test_letter_that_was_recovered_despite_its_hold_can_be_held_again(page, letter):

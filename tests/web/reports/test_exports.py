@@ -66,12 +66,12 @@ def test_list_export_contains_the_matching_letters_newest_first(page):
 
     header, letters, end = export_json_lines(page, type="shop.Pay")
     assert [letter["dead_letter_id"] for letter in letters] == [str(letter.pk) for letter in reversed(matching)]
-    assert (header["filter"], header["letters"]) == ("Dead letters (Type: shop.Pay)", 3)
+    assert (header["filter"], header["letters"]) == ("Dead letters (Task: shop.Pay)", 3)
     assert end["letters"] == 3
-    assert end["summary"].startswith("Dead letters (Type: shop.Pay): 3 letters as of ")
+    assert end["summary"].startswith("Dead letters (Task: shop.Pay): 3 letters as of ")
     rows, last = export_csv(page, type="shop.Pay")
     assert [row["dead_letter_id"] for row in rows] == [str(letter.pk) for letter in reversed(matching)]
-    assert last[0].startswith("# Dead letters (Type: shop.Pay): 3 letters as of ")
+    assert last[0].startswith("# Dead letters (Task: shop.Pay): 3 letters as of ")
 
 
 def test_both_formats_have_the_same_columns(page):
@@ -88,7 +88,7 @@ def test_empty_export_has_only_a_summary(page):
     assert export_json_lines(page, type="none")[1] == []
     rows, last = export_csv(page, type="none")
     assert rows == []
-    assert last[0].startswith("# Dead letters (Type: none): 0 letters as of ")
+    assert last[0].startswith("# Dead letters (Task: none): 0 letters as of ")
 
 
 @pytest.mark.parametrize("url", LIST_URLS)
@@ -116,7 +116,7 @@ def test_every_export_is_audited(lead):
     download(lead, letter)
 
     actions = list(OperatorAction.objects.order_by("id").values_list("actor", "action", "dead_letter_id", "after"))
-    details = {"filter": "Dead letters (Type: shop.Pay)", "letters": 1}
+    details = {"filter": "Dead letters (Task: shop.Pay)", "letters": 1}
     assert actions == [
         ("lea", "export", None, {"format": "jsonl", **details}),
         ("lea", "export", None, {"format": "csv", **details}),

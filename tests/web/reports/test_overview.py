@@ -8,7 +8,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, ItemState, Occurrence, OperatorAction, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryStatus, RunState
 from deadletters.reports import overview as queries
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.web import overview
@@ -60,15 +60,24 @@ def test_oldest_figure_links_to_the_oldest_open_letter(page):
     assert get_links(page.get(OVERVIEW), "#figure-oldest a") == [oldest.get_absolute_url()]
 
 
-@pytest.mark.parametrize(("sample_size", "rate"), [(1_000, "66%"), (4, "100%")])
-def test_success_rate_covers_recent_recoveries(page, monkeypatch, sample_size, rate):
-    monkeypatch.setattr(queries, "RECOVERY_SAMPLE_SIZE", sample_size)
-    outcomes = ["skipped", "redelivered", "recovered", "recovered", "failed_again", "timed_out"]
-    for days, outcome in zip([0, 1, 2, 3, 4, 8], outcomes, strict=True):
-        letter = create_letter_aged(days * 24 * 60, status=RecoveryStatus.RECOVERED)
-        Occurrence.objects.filter(dead_letter=letter).update(outcome=outcome)
+def test_letters_that_arrived_after_failed_recoveries_are_all_recovered(page):
+    for failures in (1, 3):
+        create_letter_aged(30, status=RecoveryStatus.RECOVERED, occurrence_count=failures)
 
-    assert get_text(page.get(OVERVIEW), "#figure-success-rate .figure") == rate
+    link = select_one(page.get(OVERVIEW), "#figure-recovered .figure a")
+
+    assert get_text(link) == "100%"
+    assert count_listed_letters(page, link["href"]) == 2
+
+
+@pytest.mark.parametrize(("sample_size", "percent"), [(1_000, "50%"), (3, "66%")])
+def test_recovered_figure_covers_the_newest_letters_of_a_week(page, monkeypatch, sample_size, percent):
+    monkeypatch.setattr(queries, "RECENT_SAMPLE_SIZE", sample_size)
+    statuses = {0: "RECOVERED", 1: "RECOVERED", 2: "REDELIVERED", 3: "PENDING", 8: "PENDING"}
+    for days, status in statuses.items():
+        create_letter_aged(days * 24 * 60, status=RecoveryStatus[status])
+
+    assert get_text(page.get(OVERVIEW), "#figure-recovered .figure") == percent
 
 
 @pytest.mark.parametrize(("hours", "online"), [(0, 1), (1, 0)])
@@ -87,7 +96,7 @@ def test_chart_shows_the_last_hour_by_minute(page):
     refingerprint.update_groups()
     letters.append(create_letter_aged(2))  # Not rolled up yet.
 
-    bars = get_section_value(page, "failures")["chart"].bars
+    bars = get_section_value(page, "failures", trend="1h").chart.bars
 
     assert len(bars) == 60
     assert {bar.at: bar.total for bar in bars if bar.total} == {
@@ -95,13 +104,13 @@ def test_chart_shows_the_last_hour_by_minute(page):
     }
 
 
-@pytest.mark.parametrize(("hours", "span"), [(3, "24h"), (50, "7d")])
+@pytest.mark.parametrize(("hours", "span"), [(3, "6h"), (10, "24h"), (50, "7d")])
 def test_chart_widens_to_the_latest_failure(page, hours, span):
     create_letter_aged(hours * 60)
 
     value = get_section_value(page, "failures")
 
-    assert (value["span"].name, value["chart"].total) == (span, 1)
+    assert (value.span.name, value.chart.total) == (span, 1)
 
 
 def test_chart_keeps_the_chosen_range_when_it_refreshes(page):

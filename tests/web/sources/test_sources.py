@@ -177,4 +177,4 @@ def test_every_page_shows_a_redelivered_letter_as_unconfirmed(client, lea, memor
         get_url("run_detail", run_id),
         get_url("run_list"),
     ):
-        assert "redelivered (unconfirmed)" in get_text(client.get(url, follow=True), "main").lower(), url
+        assert "unconfirmed" in get_text(client.get(url, follow=True), "main").lower(), url

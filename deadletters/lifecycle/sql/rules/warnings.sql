@@ -48,7 +48,7 @@ BEGIN
                                     AND l.origin #> '{route, chosen}' = l.origin #> '{route, imported}'
                   ELSE true END
            UNION ALL
-           SELECT 'other', 'An attempt was interrupted, and its outcome is unknown. It may have done some or all of its work.',
+           SELECT 'other', 'An attempt was interrupted, and its result is unknown. It may have done some or all of its work.',
                   (SELECT max(o.dead_lettered_at) FROM deadletters_occurrences o
                     WHERE o.dead_letter_id = l.dead_letter_id AND o.source_reason = 'task_interrupted'), NULL
             WHERE l.origin IS NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
@@ -68,7 +68,7 @@ BEGIN
             WHERE l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
               AND l.origin ? 'linked_tasks' AND strpos(l.metadata ->> 'headers', '"deadletters-workflow-sent"') > 0
            UNION ALL
-           SELECT 'in_flight', 'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.',
+           SELECT 'in_flight', 'An earlier recovery was sent, and its result is unknown. The work may already have been done.',
                   t.awaited_since, NULL
             WHERE t.awaited_since IS NOT NULL
            UNION ALL

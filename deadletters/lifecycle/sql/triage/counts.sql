@@ -203,9 +203,16 @@ BEGIN
     ), update_minute_totals AS (
         INSERT INTO deadletters_minute_totals AS m (minute, generation, source_table, occurrence_count)
         SELECT minute, generation, source_table, sum(occurrence_count)
-          FROM deltas WHERE minute >= now() - interval '2 hours'
+          FROM deltas WHERE minute >= now() - interval '25 hours'
          GROUP BY 1, 2, 3 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2, 3
         ON CONFLICT (minute, generation, source_table)
+        DO UPDATE SET occurrence_count = m.occurrence_count + excluded.occurrence_count
+    ), update_group_minutes AS (
+        INSERT INTO deadletters_group_minutes AS m (fingerprint, version, minute, generation, source_table, occurrence_count)
+        SELECT fingerprint, version, minute, generation, source_table, sum(occurrence_count)
+          FROM deltas WHERE occurrence_count <> 0 AND minute >= now() - interval '25 hours'
+         GROUP BY 1, 2, 3, 4, 5 ORDER BY 1, 2, 3, 4, 5
+        ON CONFLICT (fingerprint, version, minute, generation, source_table)
         DO UPDATE SET occurrence_count = m.occurrence_count + excluded.occurrence_count
     ), update_group_hours AS (
         INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, source_table, occurrence_count)

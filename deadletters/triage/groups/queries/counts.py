@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from deadletters.models import DeadLetter
@@ -100,16 +100,33 @@ def get_hourly_counts(
     return counts
 
 
-def get_totals(unit: Literal["hour", "minute"], since: datetime, source: str | None = None) -> Sequence[FailureCount]:
-    """Return the counts of all groups combined, oldest first. Counts by minute are stored only for two hours."""
-    table = "deadletters_hourly_totals" if unit == "hour" else "deadletters_minute_totals"
+def get_history(
+    *, since: datetime, minutes_since: datetime, group_id: UUID | None = None, source: str | None = None
+) -> Sequence[FailureCount]:
+    """Return the counts of a group, or of all groups combined, oldest first.
+
+    They are by hour from `since`, and by minute from `minutes_since`. Minutes are stored only for 25 hours.
+    """
+    hours, minutes, in_group = "deadletters_hourly_totals", "deadletters_minute_totals", "true"
+    if group_id:
+        hours, minutes = "deadletters_group_hours", "deadletters_group_minutes"
+        fingerprints = "FROM deadletters_group_fingerprints WHERE group_id = %(group_id)s"
+        # The first condition is redundant, but unlike the second it is pushed down to the index.
+        in_group = f"""fingerprint = ANY (ARRAY(SELECT fingerprint {fingerprints}))
+                       AND (fingerprint, version) IN (SELECT fingerprint, version {fingerprints})"""
     sql = f"""
-        SELECT {unit} AS at, generation, sum(occurrence_count)::bigint AS failures
-          FROM (SELECT {unit}, generation, source_table, occurrence_count FROM {table}
+        SELECT at, generation, sum(occurrence_count)::bigint AS failures
+          FROM (SELECT hour AS at, generation, source_table, occurrence_count FROM {hours}
+                 WHERE {in_group} AND hour >= %(since)s AND hour < %(minutes_since)s
                 UNION ALL
-                SELECT date_trunc('{unit}', minute, 'UTC'), generation, source_table, occurrence_count
-                  FROM deadletters_group_deltas) t
-         WHERE {unit} >= %s AND source_table = coalesce(%s, source_table)
+                SELECT minute, generation, source_table, occurrence_count FROM {minutes}
+                 WHERE {in_group} AND minute >= %(minutes_since)s
+                UNION ALL
+                SELECT CASE WHEN minute < %(minutes_since)s THEN date_trunc('hour', minute, 'UTC') ELSE minute END,
+                       generation, source_table, occurrence_count
+                  FROM deadletters_group_deltas WHERE {in_group} AND minute >= %(since)s) t
+         WHERE source_table = coalesce(%(source)s, source_table)
          GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
     """  # noqa: S608 - built from constants
-    return [FailureCount(**row._asdict()) for row in fetch_all(sql, [since, source])]
+    params = {"since": since, "minutes_since": minutes_since, "group_id": group_id, "source": source}
+    return [FailureCount(**row._asdict()) for row in fetch_all(sql, params)]

@@ -13,9 +13,9 @@ from queues.masking.text import mask_text
 
 
 def find_example(query: QueryDict, allowed: AllowedSources) -> DeadLetter | None:
-    """Return the newest allowed letter that the `group` and `source` parameters select, if a form can name it."""
+    """Return the newest allowed letter that `group`, `source` and `type` select, if a form can name it."""
     try:
-        filters = LetterFilter.parse({name: query.get(name, "") for name in ("group", "source")})
+        filters = LetterFilter.parse({name: query.get(name, "") for name in ("group", "source", "type")})
     except ValidationError:
         return None
     if not filters.group:

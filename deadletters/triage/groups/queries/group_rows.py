@@ -2,16 +2,19 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from django.db.models import Q
 
 from deadletters.base.display import visits
+from deadletters.base.display.sections import load_section
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from deadletters.triage.groups.queries import counts, group_types, sources
 from deadletters.triage.groups.queries.mutes import IsFullyMuted, may_have_mute
+from deadletters.triage.groups.queries.next_steps import get_main_waits
+from deadletters.triage.groups.queries.waits import GroupWait
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 
@@ -49,6 +52,7 @@ class GroupRow:
         is_unread: The group appeared or regressed after the user's previous visit.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
         active_run_id: The group's newest started or scheduled recovery run.
+        wait: What happens next to its letters. Only `add_waits` sets it.
     """
 
     group: FailureGroup
@@ -65,6 +69,7 @@ class GroupRow:
     is_muted: bool
     failed_again: int
     active_run_id: UUID | None
+    wait: GroupWait | None = None
 
     @property
     def open(self) -> int:
@@ -167,3 +172,10 @@ def build_rows(
             )
         )
     return rows
+
+
+def add_waits(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -> Sequence[GroupRow]:
+    """Return the rows with their `wait`, or without it if that takes too long."""
+    group_ids = [row.group.pk for row in rows]
+    waits = load_section("waits", lambda: get_main_waits(group_ids, source=source, now=now)).value or {}
+    return [replace(row, wait=waits.get(row.group.pk)) for row in rows]

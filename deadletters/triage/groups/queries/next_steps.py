@@ -6,11 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
-from deadletters.models import Decision
 from deadletters.triage.groups.queries.waits import GroupWait, count_waits
-
-_SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.IN_FLIGHT)
-"""A letter in a run has a policy too, but a person may have started the run. A fix retries under any policy."""
 
 
 @dataclass(frozen=True)
@@ -18,12 +14,6 @@ class NextStep:
     """The waits that differ only in source and type."""
 
     waits: Sequence[GroupWait]
-
-    @property
-    def policies(self) -> list[tuple[int, str | None]]:
-        """The IDs and unmasked names of the policies that will send the letters."""
-        waits = [wait for wait in self.waits if wait.is_automatic and wait.decision in _SENT_BY_POLICY]
-        return sorted({(wait.policy_id, wait.policy_name) for wait in waits if wait.policy_id})
 
     @property
     def newest(self) -> GroupWait:
@@ -50,3 +40,12 @@ def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> lis
         by_reason[wait.decision, wait.kind, wait.sentence, wait.run_id].append(wait)
     steps = [NextStep(alike) for alike in by_reason.values()]
     return sorted(steps, key=lambda step: (not step.newest.needs_person, not step.newest.is_automatic, -step.letters))
+
+
+def get_main_waits(group_ids: Sequence[UUID], *, source: str | None, now: datetime) -> dict[UUID, GroupWait]:
+    """Return the wait that matters most in each group with unfinished letters, in the order of `list_next_steps`."""
+    return {
+        group_id: min(waits, key=lambda wait: (not wait.needs_person, not wait.is_automatic))
+        for group_id, waits in count_waits(group_ids, source=source, now=now, sample_size=0).items()
+        if waits
+    }

@@ -3,11 +3,11 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from uuid import UUID
 
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
+from deadletters.lifecycle.rules import OPEN
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.queries import listing
 from deadletters.triage.letters.queries.detail import MANUAL_LINKS
@@ -53,9 +53,8 @@ def get_recent_letters(filters: LetterFilter) -> RecentLetters:
     )
 
 
-def list_manual_links(group_id: UUID) -> list[str]:
-    """Return the linked tasks that keep a group's newest open letters out of automatic recovery."""
-    querysets = listing.get_querysets(LetterFilter(group=str(group_id), status="open"), timezone.now())
-    letters = DeadLetter.objects.filter(pk__in=[letter.pk for letter in listing.fetch(querysets, None, SAMPLE_SIZE)])
+def list_manual_links(newest: Sequence[DeadLetter]) -> list[str]:
+    """Return the linked tasks that keep the open ones of these letters out of automatic recovery."""
+    letters = DeadLetter.objects.filter(pk__in=[letter.pk for letter in newest if letter.recovery_status == OPEN])
     links = letters.filter(origin__has_key="linked_tasks").values_list(MANUAL_LINKS, flat=True)
     return sorted({name for names in links for name in names})

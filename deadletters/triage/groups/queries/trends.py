@@ -3,19 +3,27 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from itertools import groupby, pairwise
+from statistics import median
+from typing import NamedTuple
+from uuid import UUID
 
 from django.db.models import BooleanField, Exists, Func, OuterRef, Q, QuerySet
 from django.utils import timezone
-from django.utils.translation import gettext_noop
+from django.utils.translation import gettext, gettext_noop
 
 from deadletters.base.display.charts import DAY, HOUR, MINUTE, Axis, BarChart, Mark, build_bar_chart
 from deadletters.conf import conf
-from deadletters.models import FailureGroup, Generation, GroupCount, GroupFingerprint
+from deadletters.models import FailureGroup, Generation, GroupCount, GroupFingerprint, SourceCount
 from deadletters.triage.groups.queries import counts, sources
 from queues.conf import UNVERSIONED
 
-HEIGHT = 150
+GROUP_HEIGHT = 150
+OVERALL_HEIGHT = 110
 MAX_MARKS = 12
+QUIET_DAY = timedelta(hours=25)
+"""More than a day, so that the failures of a nightly job belong together."""
+_FOLLOWS_PROJECT = Func("source_table", function="deadletters_follows_project", output_field=BooleanField())
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,52 +37,93 @@ class Span:
 
     def axis(self, now: datetime) -> Axis:
         """Return the axis that ends now. Days align with the active time zone, shorter steps with the UTC counters."""
-        last = now.astimezone(UTC).replace(second=0, microsecond=0)
-        if self.step != MINUTE:
-            last = last.replace(minute=0)
-        last = timezone.localtime(last)
+        last = timezone.localtime(_round_down(now, min(self.step, HOUR)))
         if self.step == DAY:
             last = last.replace(hour=0, minute=0)
         return Axis(start=last - (self.steps - 1) * self.step, step=self.step, steps=self.steps)
 
 
+def _round_down(at: datetime, step: timedelta) -> datetime:
+    return at.astimezone(UTC) - (at - datetime(1970, 1, 1, tzinfo=UTC)) % step
+
+
 LAST_HOUR = Span(name="1h", label=gettext_noop("1 hour"), step=MINUTE, steps=60)
-GROUP_SPANS = (
-    Span(name="24h", label=gettext_noop("24 hours"), step=HOUR, steps=24),
+LAST_DAY = Span(name="24h", label=gettext_noop("24 hours"), step=15 * MINUTE, steps=96)
+SPANS = (
+    LAST_HOUR,
+    Span(name="6h", label=gettext_noop("6 hours"), step=5 * MINUTE, steps=72),
+    LAST_DAY,
     Span(name="7d", label=gettext_noop("7 days"), step=HOUR, steps=7 * 24),
     Span(name="30d", label=gettext_noop("30 days"), step=DAY, steps=30),
 )
-OVERALL_SPANS = (LAST_HOUR, *GROUP_SPANS)
-"""Counts by minute are stored only for all groups combined."""
 
 
-def choose_span(spans: Sequence[Span], name: str, last_seen_at: datetime, *, now: datetime) -> Span:
-    """Return the named span, or else the shortest one that includes `last_seen_at`."""
-    named = [span for span in spans if span.name == name]
-    covering = [span for span in spans if span.axis(now).start <= last_seen_at]
-    return (named or covering or spans[-1:])[0]
+class Trend(NamedTuple):
+    """A chart, its time range, and the ranges to choose from."""
+
+    chart: BarChart
+    span: Span
+    spans: Sequence[Span] = SPANS
 
 
-def get_group_trend(group: FailureGroup, span: Span, *, now: datetime, source: str | None = None) -> BarChart:
-    """Return the chart of one group, for one of `GROUP_SPANS`."""
-    axis = span.axis(now)
+def choose_span(history: Sequence[counts.FailureCount], now: datetime) -> Span:
+    """Return the shortest span that shows the failures since the last quiet day. `history` has the oldest first.
+
+    If the last 24 hours have failures to tell apart, earlier ones are ignored, because wider bars would merge them.
+    """
+    day = LAST_DAY.axis(now)
+    times = [count.at for count in history if count.at <= now]
+    if _has_separate_failures(history, day):
+        times = [at for at in times if at >= day.start]
+    if not times:
+        return LAST_DAY
+    since = max((later for earlier, later in pairwise(times) if later - earlier > QUIET_DAY), default=times[0])
+    return next((span for span in SPANS if span.axis(now).start <= since), SPANS[-1])
+
+
+def _has_separate_failures(history: Sequence[counts.FailureCount], axis: Axis) -> bool:
+    """Return True if the bars have several peaks, or one that stands out from steady failures."""
+    bars = [0] * axis.steps
+    for count in history:
+        if 0 <= (index := axis.offset(count.at) // axis.step) < axis.steps:
+            bars[index] += count.failures
+    usual = median(bars)
+    peaks = sum(is_peak for is_peak, _bars in groupby(bar > 2 * usual for bar in bars))
+    return peaks >= (1 if usual else 2)
+
+
+def get_group_trend(group: FailureGroup, span_name: str, *, now: datetime, source: str | None = None) -> Trend:
+    """Return the chart of one group, for the named span or else for that of `choose_span`."""
     fingerprints = GroupFingerprint.objects.filter(group=group).values("fingerprint")
     group_counts = GroupCount.objects.filter(fingerprint__in=fingerprints)
-    follows_project = Func("source_table", function="deadletters_follows_project", output_field=BooleanField())
-    is_project_build = Q(Exists(group_counts.filter(follows_project)), source="")
+    is_project_build = Q(Exists(group_counts.filter(_FOLLOWS_PROJECT)), source="")
     builds = sources.get_builds(source).filter(is_project_build | Q(source__in=group_counts.values("source_table")))
-    return _build_chart(counts.get_hourly_counts([group.pk], axis.start, source)[group.pk], axis, builds)
+    span, history = _read_history(span_name, now, group.pk, source)
+    return Trend(_build_chart(history, span.axis(now), builds, GROUP_HEIGHT), span)
 
 
-def get_overall_trend(span: Span, *, now: datetime, source: str | None = None) -> BarChart:
-    """Return the chart of all groups combined."""
-    axis = span.axis(now)
-    totals = counts.get_totals("minute" if span.step == MINUTE else "hour", axis.start, source)
-    return _build_chart(totals, axis, sources.get_builds(source))
+def get_overall_trend(span_name: str, *, now: datetime, source: str | None = None) -> Trend:
+    """Return the chart of all groups combined, for the named span or else for that of `choose_span`."""
+    span, history = _read_history(span_name, now, None, source)
+    # An upgrade of a dashboard that only serves other services is not what made their tasks fail.
+    builds = sources.get_builds(source).filter(~Q(source="") | Q(Exists(SourceCount.objects.filter(_FOLLOWS_PROJECT))))
+    return Trend(_build_chart(history, span.axis(now), builds, OVERALL_HEIGHT), span)
 
 
-def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation]) -> BarChart:
-    buckets = [(at, generation or "–", failures) for at, generation, failures in failure_counts]
+def _read_history(
+    span_name: str, now: datetime, group_id: UUID | None, source: str | None
+) -> tuple[Span, Sequence[counts.FailureCount]]:
+    named = next((span for span in SPANS if span.name == span_name), None)
+    since = (named or SPANS[-1]).axis(now).start
+    minutes_since = max(since, _round_down(now - DAY, HOUR))
+    history = counts.get_history(since=since, minutes_since=minutes_since, group_id=group_id, source=source)
+    return named or choose_span(history, now), history
+
+
+def _build_chart(
+    failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation], height: int
+) -> BarChart:
+    buckets = [(at, generation or gettext("No build"), failures) for at, generation, failures in failure_counts]
     # A connector, such as the one for Celery, may run this project's builds. One deploy gets one marker.
     in_project = Exists(builds.filter(source="", build=OuterRef("build")))
     named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))
@@ -84,4 +133,4 @@ def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, buil
         for deploy in deploys
         if deploy.deployed_at
     ]
-    return build_bar_chart(buckets, axis, height=HEIGHT, marks=marks)
+    return build_bar_chart(buckets, axis, height=height, marks=marks)

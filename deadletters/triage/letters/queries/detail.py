@@ -72,6 +72,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     receipts = RecoveryToken.objects.filter(dead_letter=OuterRef("pk"), confirmed_at__isnull=False)
     latest_receipt = receipts.order_by((F("pk") + 0).desc())[:1]
     letters = letters.annotate(logged_warning=Subquery(latest_receipt.values("logged_warning")))
+    retries = latest_receipt.annotate(has_retried=Q(retry_error__isnull=False)).values("has_retried")
+    letters = letters.annotate(has_retried=Subquery(retries))
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)

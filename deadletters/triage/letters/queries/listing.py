@@ -5,7 +5,7 @@ select, until a deadline. The remaining filters (see `requires_scan`) are checke
 page reports what it has skipped.
 
 A filter yields a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so that
-PostgreSQL can read each in index order instead of sorting the whole group. A UUID has a second for the headers.
+PostgreSQL can read each in index order instead of sorting the whole group.
 """
 
 import time
@@ -367,10 +367,10 @@ def _apply_indexed_filters(
             subject_key=get_subject_key(subject_type, subject_id), type=subject_type, id=subject_id
         )
         letters = letters.filter(pk__in=subjects.values("dead_letter_id"))
-    querysets = _apply_indexed_search(letters, filters)
+    letters = _apply_indexed_search(letters, filters)
     if filters.group_id is None:
-        return querysets
-    return [part for letters in querysets for part in _split_by_fingerprint(letters, filters.group_id)]
+        return [letters]
+    return _split_by_fingerprint(letters, filters.group_id)
 
 
 def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequence[QuerySet[DeadLetter]]:
@@ -383,12 +383,11 @@ def _split_by_fingerprint(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequ
     ] or [letters.none()]
 
 
-def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> list[QuerySet[DeadLetter]]:
-    """Filter by the search term if it is an ID or can use the text index. The querysets are disjoint."""
-    if uuid := filters.exact_id:
-        has_id = _match_id(uuid)
-        return [letters.filter(has_id), text_search.filter_letters(letters.exclude(has_id), str(uuid))]
-    return [text_search.filter_letters(letters, filters.q) if text_search.can_use_index(filters.q) else letters]
+def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
+    """Filter by the search term if it is an ID or can use the text index."""
+    if filters.exact_id and not _get_search_text(filters):
+        return letters.filter(_match_id(filters.exact_id))
+    return text_search.filter_letters(letters, filters.q) if text_search.can_use_index(filters.q) else letters
 
 
 def _match_id(uuid: UUID) -> Q:
@@ -396,7 +395,10 @@ def _match_id(uuid: UUID) -> Q:
 
 
 def _get_search_text(filters: LetterFilter) -> str:
-    """Return the term that has to wait for the index, or "". The ID of a letter, message or stream does not."""
+    """Return the term to look for in the text index, or "" if it is the ID of a letter, message or stream.
+
+    Such an ID selects only its own letters. Recovering a task by its ID must not send the tasks that name it as parent.
+    """
     uuid = filters.exact_id
     return "" if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists() else filters.q
 

@@ -31,6 +31,9 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
     (Decision.NEEDS_BUILD, DecisionKind.NEEDS_PERSON): _(
         "Deploy a build that can run the task to all workers, because one refused it: “%(fact)s”"
     ),
+    (Decision.INSPECT, DecisionKind.NEEDS_PERSON): _(
+        "Recover again or give up, because the last recovery was skipped: “%(fact)s”"
+    ),
     (Decision.LINKED_TASK, DecisionKind.NEEDS_PERSON): _(
         "No policy recovers the linked task “%(fact)s”, so add one, or recover manually."
     ),
@@ -52,6 +55,9 @@ SELECT w.letter_id, w.decision, CASE
        WHEN w.decision IN ('has_warnings', 'in_flight') THEN (
             SELECT text FROM deadletters_get_warnings(w.letter_id) WHERE warning_class <> 'notice'
              ORDER BY array_position(ARRAY['wait', 'person', 'repeat'], warning_class), text LIMIT 1)
+       WHEN w.decision = 'inspect' THEN (
+            SELECT skip_reason FROM deadletters_occurrences WHERE dead_letter_id = w.letter_id
+             ORDER BY number DESC LIMIT 1)
        WHEN w.decision = 'linked_task' THEN (array_remove(deadletters_get_manual_links(w.letter_id), '*'))[1]
        WHEN w.decision = 'awaits_build' THEN (
             SELECT b.build
@@ -72,7 +78,7 @@ SELECT w.letter_id, w.decision, CASE
 def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
     """Return the sentence of each letter, as masked plain text.
 
-    Makes one query if a sentence quotes a warning, a refusal, a build or a linked task, and otherwise none. Hiding the
+    Makes one query if a sentence quotes something that is stored, such as a warning, and otherwise none. Hiding the
     secrets in refusals takes the queries of `hide_in_letter_errors`.
     """
     facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
@@ -106,25 +112,28 @@ def _describe(wait: LetterDecision, fact: str) -> str:
 def _describe_policy(wait: LetterDecision) -> str:
     """Return a sentence that names the policy and its limit, or "" if they do not explain the wait."""
     limit = wait.max_recoveries
+    if limit == 0 and wait.decision is Decision.EXHAUSTED:
+        return str(Decision.MANUAL.general_sentence)
     if not limit or wait.policy_name is None:
         return ""
     if wait.decision in (Decision.SCHEDULED, Decision.DUE):
         sentence = ngettext(
-            "The policy “%(policy)s” will send the task again, at most %(limit)d time.",
-            "The policy “%(policy)s” will send the task again, at most %(limit)d times.",
+            "The policy “%(policy)s” will send the task again, at most %(limit)s time.",
+            "The policy “%(policy)s” will send the task again, at most %(limit)s times.",
             limit,
         )
-    elif wait.decision is not Decision.EXHAUSTED:
-        return ""
+    elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_out_of_time):
+        return ""  # A letter with sends and time left was held under an earlier policy.
     elif wait.sends_left:
         sentence = gettext(
-            "The policy “%(policy)s” stopped after a day without success, so fix the cause and recover, or give up."
+            "The policy “%(policy)s” sends no more after a day without success, so fix the cause and recover, "
+            "or give up."
         )
     else:
         sentence = ngettext(
-            "The policy “%(policy)s” sent the task %(limit)d of %(limit)d time without success, so fix the cause and "
+            "The policy “%(policy)s” sent the task %(limit)s of %(limit)s time without success, so fix the cause and "
             "recover, or give up.",
-            "The policy “%(policy)s” sent the task %(limit)d of %(limit)d times without success, so fix the cause and "
+            "The policy “%(policy)s” sent the task %(limit)s of %(limit)s times without success, so fix the cause and "
             "recover, or give up.",
             limit,
         )

@@ -9,7 +9,7 @@ from uuid import UUID
 from django.db.models import DateTimeField, ExpressionWrapper, F, OuterRef, Q
 from django.db.models.functions import Coalesce
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.audit.descriptions import describe
 from deadletters.base.labels import get_label, get_reason_title
@@ -23,6 +23,7 @@ from deadletters.models import (
     RecoveryOutcome,
     RecoveryRun,
 )
+from deadletters.triage.letters.queries.attempts import count_failed_attempts
 from deadletters.triage.letters.queries.detail import get_secrets
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 from queues.models import DeliveryLogEntry
@@ -35,7 +36,7 @@ MAX_LOG_DELAY = timedelta(minutes=1)
 """The longest expected gap between the end of an attempt and its delivery log entry."""
 
 OUTCOME_LABELS = {
-    "success": gettext_lazy("Handled"),
+    "success": gettext_lazy("Succeeded"),
     "failure": gettext_lazy("Failed"),
     "terminal": gettext_lazy("Failed permanently"),
     "delayed": gettext_lazy("Delayed"),
@@ -153,7 +154,7 @@ def for_group(group_ids: Sequence[UUID]) -> Timeline:
     for action in actions[:MAX_EVENTS]:
         title = describe(action)
         if action.action.startswith("run_"):
-            title = _("Recovery run: %(action)s") % {"action": title}
+            title = _("Run: %(action)s") % {"action": title}
         events.append(Event(at=action.at, kind="action", title=title, text=action.reason, by=action.actor))
     return Timeline(events=events, truncated=len(actions) > MAX_EVENTS)
 
@@ -214,9 +215,12 @@ def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
 
 
 def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:
-    title = _("Dead-lettered")
-    if occurrence.number > 1:
-        title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
+    title = _("Failed again") if occurrence.number > 1 else _("Failed")
+    attempts = count_failed_attempts(letter, occurrence)
+    if attempts.total:
+        count = ngettext("%(count)s attempt", "%(count)s attempts", attempts.total) % {"count": f"{attempts.total:,}"}
+        text = _("%(title)s after at least %(count)s") if attempts.is_lower_bound else _("%(title)s after %(count)s")
+        title = text % {"title": title, "count": count}
     error_line = mask_error_line(occurrence.error_text or "")
     if occurrence.source_reason:
         title += " · " + get_reason_title(occurrence.source_reason)
@@ -262,9 +266,9 @@ def _build_earlier_recoveries(letter: DeadLetter, secrets: Secrets) -> Iterator[
 
 
 def _get_recovered_title(letter: DeadLetter) -> str:
-    if letter.is_celery_task:
-        return _("Recovered: the task returned without an error")
-    return _("Recovered: the message was handled without an error")
+    if letter.origin and not letter.is_celery_task:
+        return _("Recovered: the consumer confirmed the message")
+    return _("Recovered: the task returned without an error")
 
 
 def _build_action_events(actions: Iterable[OperatorAction]) -> Iterator[Event]:

@@ -137,7 +137,7 @@ def test_truncated_text_shows_its_original_length():
     letter = create_letter(error="x" * 200_000, last_reported="y" * 200_000, payload=json.dumps({"a": "z" * 50_000}))
 
     page = render_all_views(letter)["page"]
-    assert page.count("(truncated, 200,000 characters)") == 2
+    assert page.count("(truncated, 200,000 characters)") == 3  # Both errors, and the copy as Markdown.
     assert "(truncated, 50,000 characters)" in page
 
 

@@ -1,5 +1,6 @@
 """The sentence that says why a letter waits."""
 
+import json
 from datetime import timedelta
 
 import pytest
@@ -10,8 +11,10 @@ from deadletters.lifecycle.rules import HELD
 from deadletters.models import DeadLetter, Decision, FailureGroup, GroupState, RecoveryPolicy
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.queries.waits import count_waits
+from deadletters.triage.letters import services
 from deadletters.triage.letters.queries.sentences import describe_waits
-from tests.support.factories import create_letter
+from tests.support.factories import create_letter, create_user
+from tests.support.protocol import RemoteWorker, acknowledgement
 
 pytestmark = pytest.mark.django_db
 
@@ -68,9 +71,12 @@ def test_policy_and_its_limit_are_named():
     assert "7 times" in describe(letter)
 
 
-@pytest.mark.parametrize(("sends", "expected"), [(7, "7 of 7 times"), (2, "after a day")])
-def test_end_of_automation_says_which_limit_was_reached(sends, expected):
-    letter = create_waiting(recovery_status=HELD, hold_reason="exhausted", recovery_attempts=sends)
+@pytest.mark.parametrize(
+    ("sends", "hours", "expected"), [(7, 1, "7 of 7 times"), (2, 24, "after a day"), (2, 1, "has ended")]
+)
+def test_end_of_automation_says_which_limit_was_reached(sends, hours, expected):
+    due_since = timezone.now() - timedelta(hours=hours)
+    letter = create_waiting(recovery_status=HELD, hold_reason="exhausted", recovery_attempts=sends, due_since=due_since)
     RecoveryPolicy.objects.filter(pk=get_decisions()[0].policy_id).update(max_recoveries=7)
 
     assert expected in describe(letter)
@@ -107,3 +113,15 @@ def test_number_of_queries_does_not_grow(fields, queries, django_assert_num_quer
 
     with django_assert_num_queries(queries):
         describe_waits(decisions)
+
+
+def test_refusal_is_quoted_without_the_secrets_of_its_letter():
+    secret = "hunter" + "2x9"
+    worker = RemoteWorker()
+    letter = worker.fail(body=json.dumps({"password": secret}))
+    services.recover(dead_letter_id=letter.pk, user=create_user("rita", is_superuser=True))
+    (recovery,) = worker.claim()
+    worker.send(acknowledgement(recovery, "refused", error=f"The broker rejects {secret} here"))
+
+    assert "“The broker rejects" in describe(letter)
+    assert secret not in describe(letter)

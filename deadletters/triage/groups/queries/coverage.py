@@ -1,0 +1,60 @@
+"""Find the policies that recover a group's tasks, and the tasks that no policy recovers."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+from uuid import UUID
+
+from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
+from queues.db import fetch_all, uuid_array
+
+_POLICIES_SQL = """
+SELECT k.source_table AS source, left(k.message_type, %(max_length)s) AS task,
+       p.id AS policy_id, p.name AS policy_name, p.source AS policy_source
+  FROM (SELECT l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code,
+               max(l.dead_lettered_at) AS last_failed_at
+          FROM unnest(%(letter_ids)s::uuid[]) AS requested(id)
+         CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters WHERE dead_letter_id = requested.id LIMIT 1) l
+         GROUP BY 1, 2, 3, 4, 5, 6, 7) k
+ CROSS JOIN LATERAL deadletters_evaluate_policy(
+       k.source_table, k.message_type, k.cause, k.failure_reason, k.source_reason, k.error_class, k.error_code, NULL) e
+  LEFT JOIN deadletters_recovery_policies p ON p.id = e.policy_id AND e.is_automatic
+ ORDER BY k.last_failed_at DESC
+"""
+
+
+class CoveringPolicy(NamedTuple):
+    """An automatic policy and the group's tasks that it recovers. `sources` is None if it applies to all."""
+
+    id: int
+    name: str
+    sources: list[str] | None
+    tasks: Sequence[str]
+
+
+class UncoveredTask(NamedTuple):
+    source: str
+    name: str
+
+
+class Coverage(NamedTuple):
+    """The policies, and the task without one that failed last. No name is masked."""
+
+    policies: Sequence[CoveringPolicy]
+    uncovered: UncoveredTask | None
+
+
+def get_coverage(letter_ids: Iterable[UUID]) -> Coverage:
+    """Return which automatic policies match these letters, whatever their status. Makes one query."""
+    rows = fetch_all(_POLICIES_SQL, {"letter_ids": uuid_array(letter_ids), "max_length": MAX_TYPE_LENGTH})
+    tasks = defaultdict(list)
+    for row in rows:
+        if row.policy_id:
+            tasks[row.policy_id, row.policy_name, row.policy_source].append(row.task)
+    return Coverage(
+        policies=[
+            CoveringPolicy(policy_id, name, [source] if source else None, list(dict.fromkeys(names)))
+            for (policy_id, name, source), names in tasks.items()
+        ],
+        uncovered=next((UncoveredTask(row.source, row.task) for row in rows if not row.policy_id), None),
+    )
