@@ -343,8 +343,8 @@ def test_history_is_not_announced_but_the_next_failure_is(orders, fail_payment):
     use_rule()
     run_schedule()
     assert check() == []
-    heal(orders)
     pass_time(hours=2)
+    heal(orders)
     assert check() == []
 
     dead_letter_messages(1)

@@ -106,7 +106,8 @@ def get_overall_trend(span_name: str, *, now: datetime, source: str | None = Non
     """Return the chart of all groups combined, for the named span or else for that of `choose_span`."""
     span, history = _read_history(span_name, now, None, source)
     # An upgrade of a dashboard that only serves other services is not what made their tasks fail.
-    builds = sources.get_builds(source).filter(~Q(source="") | Q(Exists(SourceCount.objects.filter(_FOLLOWS_PROJECT))))
+    has_own_letters = Exists(SourceCount.objects.filter(_FOLLOWS_PROJECT)) | ~Exists(SourceCount.objects.all())
+    builds = sources.get_builds(source).filter(~Q(source="") | has_own_letters)
     return Trend(_build_chart(history, span.axis(now), builds, OVERALL_HEIGHT), span)
 
 

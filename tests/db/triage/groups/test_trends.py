@@ -6,7 +6,7 @@ from itertools import groupby
 import pytest
 from django.utils import timezone
 
-from deadletters.models import GroupMinute
+from deadletters.models import GroupMinute, RemoteSource
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.queries.counts import FailureCount
 from deadletters.triage.groups.queries.trends import choose_span, get_group_trend, get_overall_trend
@@ -83,10 +83,17 @@ def test_old_counts_by_minute_are_deleted():
 def test_only_named_builds_are_marked_as_deploys():
     for build in ("unversioned", "b-2"):
         create_build(service="shop", build=build)
-    assert not get_overall_trend("1h", now=timezone.now()).chart.marks  # No letter comes from this project.
-    create_letter()
-    rollup.roll_up()
 
     chart = get_overall_trend("1h", now=timezone.now()).chart
 
     assert [mark.label.partition(",")[0] for mark in chart.marks] == ["b-2"]
+
+
+@pytest.mark.django_db
+def test_dashboards_own_build_is_not_marked_among_the_failures_of_other_services():
+    create_build(service="dashboard", build="b-2")
+    RemoteSource.objects.create(name="billing")
+    create_letter(source_table="billing")
+    rollup.roll_up()
+
+    assert not get_overall_trend("1h", now=timezone.now()).chart.marks
