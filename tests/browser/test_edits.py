@@ -65,7 +65,7 @@ def test_version_is_restored_and_letter_purged(open_page, lead):
     page.get_by_role("link", name="Delete this letter").click()
     page.get_by_label("Comment").fill("erasure request")
     page.get_by_role("button", name="Delete").click()
-    expect(page.get_by_text("Letter purged.")).to_be_visible()
+    expect(page.get_by_text("Letter deleted.")).to_be_visible()
     assert not DeadLetter.objects.exists()
 
 
