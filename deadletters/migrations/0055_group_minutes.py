@@ -24,7 +24,7 @@ DO UPDATE SET occurrence_count = m.occurrence_count + excluded.occurrence_count;
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deadletters", "0053_incidents")]
+    dependencies = [("deadletters", "0054_labels")]
 
     operations = [
         migrations.CreateModel(

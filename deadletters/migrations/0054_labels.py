@@ -8,7 +8,7 @@ STATUSES = [(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "
 
 class Migration(migrations.Migration):
     dependencies = [
-        ("deadletters", "0054_group_minutes"),
+        ("deadletters", "0053_incidents"),
     ]
 
     operations = [
