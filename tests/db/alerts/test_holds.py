@@ -14,7 +14,7 @@ from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters.queries.sentences import describe_waits
 from tests.support.factories import create_letter, create_user
-from tests.support.html import get_form_data, select
+from tests.support.html import get_form_data, get_text, select
 from tests.support.notifications import check_alerts as check
 
 pytestmark = pytest.mark.django_db
@@ -83,3 +83,13 @@ def test_group_that_also_has_open_letters_offers_to_recover_the_held_ones(client
     review = client.post(reverse("deadletters:run_create"), data, follow=True)
 
     assert select(review, "[name=include_held][checked]")
+
+
+def test_group_whose_letters_are_all_held_offers_to_give_them_up(admin_client):
+    hold()
+    page = admin_client.get(FailureGroup.objects.get().get_absolute_url())
+
+    data = get_form_data(page, ".group-actions form:has([value=give_up])") | {"action": "give_up"}
+    confirmation = admin_client.post(reverse("deadletters:bulk_confirm"), data, follow=True)
+
+    assert "1 letter" in get_text(confirmation, "h1")
