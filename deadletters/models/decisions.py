@@ -115,7 +115,7 @@ class Decision(StrEnum):
     NEEDS_BUILD = (
         "needs_build",
         _PERSON,
-        _("A worker could not run the task, so deploy a build that can to all workers."),
+        _("A worker could not run the task, so deploy a build that can to all workers, or release the hold."),
     )
     NO_OUTCOME = (
         "no_outcome",

@@ -77,8 +77,8 @@ class Summary:
 
     @property
     def recovered_percent(self) -> int | None:
-        """Rounded down, so 100 means every letter."""
-        return self.recovered * 100 // self.failed if self.failed else None
+        """Rounded down, so 100 means every letter. None if nobody knows the result of any letter."""
+        return self.recovered * 100 // self.failed if self.failed > self.unconfirmed else None
 
 
 def get_summary(*, now: datetime, source: str | None = None) -> Summary:
@@ -89,7 +89,9 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
     last_hour = counts.get_history(since=last_hour_start, minutes_since=last_hour_start, source=source)
     recent_letters = _get_letters(source).filter(dead_lettered_at__gte=now - RECENT_PERIOD)
-    recent = Counter(recent_letters.values_list("recovery_status", flat=True)[:RECENT_SAMPLE_SIZE])
+    sample = recent_letters.values_list("recovery_status", "duplicate_of")[:RECENT_SAMPLE_SIZE]
+    # A duplicate is closed only when the same call has succeeded.
+    recent = Counter(RecoveryStatus.RECOVERED if duplicate_of else status for status, duplicate_of in sample)
     rows = get_sources(now, only=source, counts=by_source)
     own = rows[0].summary if source and rows else None
     if own:

@@ -22,6 +22,8 @@ MAX_VALUE_LENGTH = 1_000
 MAX_PATH_LENGTH = 200
 
 _OWN_KEYS = ("parameters", "stream")
+_OTHER_TASKS = (".parent_id", ".root_id", ".group", ".parent_task_id")
+"""Celery's headers with the IDs of other tasks. An action on a task's ID must not select its children."""
 _TYPE_TAGS = ("$bytes", "$uuid")  # See `typed_json`.
 _IDENTIFIER = re.compile(r"(?!\d{,7}\Z|\d{4}-\d\d-\d\d(?:T|\Z))(?=\D*\d|[\w-]{16})[!-~]{6,200}", re.ASCII)
 """One word with a digit, or a long one. Dates and short numbers, such as offsets, would match by chance."""
@@ -104,7 +106,7 @@ def find_identifiers(metadata: MaskedJSON) -> list[str]:
 
 def _iter_candidates(headers: list[tuple[str, str]]) -> Iterator[str]:
     # A value with several spaces is prose, such as an error that a consumer has recorded.
-    values = [value for _path, value in headers if value.count(" ") <= 2]
+    values = [value for path, value in headers if value.count(" ") <= 2 and not path.endswith(_OTHER_TASKS)]
     yield get_trace_id(headers)
     yield from values
     for value in values:

@@ -149,7 +149,7 @@ _TABLE = (
         statuses=(*get_statuses(Event.RELEASE), RECOVERING),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Released"),
-        description=_("Ends the hold, so the policy applies again with its whole limit."),
+        description=_("Ends the hold, so that the policy starts again and counts its recoveries from zero."),
         undo="hold",
         shows_effect=True,
         key="h",
@@ -161,7 +161,10 @@ _TABLE = (
         statuses=get_statuses(Event.GIVE_UP, Event.CANCEL),
         values={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED, "recovery_status": GIVEN_UP},
         past_label=_("Gave up"),
-        description=_("Closes letters without recovering them, and unblocks their streams."),
+        description=_(
+            "Closes letters without recovering them and unblocks their streams, but a recovery that was already "
+            "sent still runs."
+        ),
         undo="reopen",
         is_destructive=True,
         shows_effect=True,

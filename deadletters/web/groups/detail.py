@@ -148,7 +148,7 @@ def _get_header_context(
     now = timezone.now()
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
-    is_muted = may_have_mute(group) and has_mute(group, now)
+    is_muted = row.is_muted or (may_have_mute(group) and has_mute(group, now))  # Perhaps only for some sources.
     forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),

@@ -29,8 +29,8 @@ MUTE_DURATIONS = {"1h": timedelta(hours=1), "24h": timedelta(hours=24), "7d": ti
 
 EFFECTS = {
     "hold": _(
-        "Stops automatic recovery of the group’s letters, including new ones, until you release it, while its "
-        "incidents are still announced."
+        "Stops automatic recovery of the group’s letters, including new ones, until you release it, but does not "
+        "silence its notifications."
     ),
     "mute": _("Silences the group’s notifications and pauses its automatic recovery until the mute ends."),
     "resolve": _("Marks the error as gone without closing any letter, so that a new failure is a regression."),

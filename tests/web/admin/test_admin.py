@@ -67,7 +67,7 @@ def test_staff_without_a_role_is_denied(clients, rows):
     for model in ADMIN_MODELS:
         for url in (admin_url(model, "changelist"), admin_url(model, "change", rows[model]), admin_url(model, "add")):
             assert clients[None].get(url).status_code == 403, url
-    assert b"deadletters" not in clients[None].get(reverse("admin:index")).content
+    assert b"/admin/deadletters/" not in clients[None].get(reverse("admin:index")).content
 
 
 @pytest.mark.essential

@@ -261,3 +261,13 @@ def test_services_reject_an_unknown_letter(operator):
         services.recover(dead_letter_id=uuid4(), user=operator)
     with pytest.raises(DeadLetter.DoesNotExist):
         services.add_note(dead_letter_id=uuid4(), text="x", user=operator)
+
+
+@pytest.mark.parametrize(
+    ("disposition", "expected"),
+    [(Disposition.HOLD_INDEFINITELY, "held"), (Disposition.MARK_PERMANENTLY_FAILED, "given up")],
+)
+def test_recovery_that_has_left_says_what_follows_its_failure(admin_client, disposition, expected):
+    letter = create_letter(status=RecoveryStatus.RECOVERING, operator_disposition=disposition)
+
+    assert expected in get_text(admin_client.get(letter.get_absolute_url()), "[data-afterwards]")

@@ -80,15 +80,20 @@ def test_request_id_of_a_reported_task_is_found_in_every_interface(page):
     assert list_ids(page, q=REQUEST, source="inbox") == []
 
 
-def test_task_id_finds_its_children_only_if_the_task_has_no_letter(page):
-    parent = create_with_headers({"id": REQUEST}, source_id=REQUEST)
-    child = create_with_headers({"parent_id": REQUEST})
+def test_id_of_a_message_selects_only_its_own_letter(page):
+    letter = create_with_headers({"id": REQUEST}, source_id=REQUEST)
+    create_with_headers({"caused_by": REQUEST})
     search.update_index()
 
-    assert list_ids(page, q=REQUEST) == [parent.pk]
-    assert select_ids(REQUEST) == [parent.pk]
-    parent.delete()
-    assert list_ids(page, q=REQUEST) == [child.pk]
+    assert list_ids(page, q=REQUEST) == [letter.pk]
+    assert select_ids(REQUEST) == [letter.pk]
+
+
+def test_id_of_a_task_does_not_select_its_children():
+    create_with_headers({"parent_id": REQUEST, "root_id": REQUEST})
+    search.update_index()
+
+    assert select_ids(REQUEST) == []
 
 
 @pytest.mark.parametrize("term", ["929", TRACE[:20], "100234", "2026-01-31", "north"])

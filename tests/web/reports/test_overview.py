@@ -70,6 +70,19 @@ def test_letters_that_arrived_after_failed_recoveries_are_all_recovered(page):
     assert count_listed_letters(page, link["href"]) == 2
 
 
+def test_duplicate_of_a_recovered_call_counts_as_recovered(page):
+    recovered = create_letter_aged(30, status=RecoveryStatus.RECOVERED)
+    create_letter_aged(40, status=RecoveryStatus.PERMANENTLY_FAILED, duplicate_of=recovered.pk)
+
+    assert get_text(page.get(OVERVIEW), "#figure-recovered .figure") == "100%"
+
+
+def test_unconfirmed_letters_alone_give_no_recovered_figure(page):
+    create_letter_aged(30, status=RecoveryStatus.REDELIVERED)
+
+    assert get_text(page.get(OVERVIEW), "#figure-recovered .figure") == "–"
+
+
 @pytest.mark.parametrize(("sample_size", "percent"), [(1_000, "50%"), (3, "66%")])
 def test_recovered_figure_covers_the_newest_letters_of_a_week(page, monkeypatch, sample_size, percent):
     monkeypatch.setattr(queries, "RECENT_SAMPLE_SIZE", sample_size)

@@ -397,7 +397,7 @@ def _match_id(uuid: UUID) -> Q:
 def _get_search_text(filters: LetterFilter) -> str:
     """Return the term to look for in the text index, or "" if it is the ID of a letter, message or stream.
 
-    Such an ID selects only its own letters. Recovering a task by its ID must not send the tasks that name it as parent.
+    Such an ID selects only its own letters. Recovering a message by its ID must not send the others that quote it.
     """
     uuid = filters.exact_id
     return "" if uuid and DeadLetter.objects.filter(_match_id(uuid)).exists() else filters.q

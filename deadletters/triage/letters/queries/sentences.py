@@ -29,7 +29,7 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
     ),
     (Decision.REFUSED, DecisionKind.NEEDS_PERSON): _("Remove the cause of this refusal, then recover: “%(fact)s”"),
     (Decision.NEEDS_BUILD, DecisionKind.NEEDS_PERSON): _(
-        "Deploy a build that can run the task to all workers, because one refused it: “%(fact)s”"
+        "Deploy a build that can run the task to all workers, or release the hold, because one refused it: “%(fact)s”"
     ),
     (Decision.INSPECT, DecisionKind.NEEDS_PERSON): _(
         "Recover again or give up, because the last recovery was skipped: “%(fact)s”"
@@ -48,7 +48,7 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
 """`fact` is the result of `_FACTS_SQL`."""
 
 _QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
-_REFUSALS = (Decision.REFUSED, Decision.NEEDS_BUILD)
+_NAMING = (Decision.LINKED_TASK, Decision.AWAITS_BUILD)
 
 _FACTS_SQL = """
 SELECT w.letter_id, w.decision, CASE
@@ -79,7 +79,7 @@ def describe_waits(decisions: Sequence[LetterDecision]) -> dict[UUID, str]:
     """Return the sentence of each letter, as masked plain text.
 
     Makes one query if a sentence quotes something that is stored, such as a warning, and otherwise none. Hiding the
-    secrets in refusals takes the queries of `hide_in_letter_errors`.
+    letter's secrets in a quote takes the queries of `hide_in_letter_errors`.
     """
     facts = _load_facts([wait for wait in decisions if wait.decision in _QUOTING])
     return {wait.letter_id: _describe(wait, facts.get(wait.letter_id, "")) for wait in decisions}
@@ -91,14 +91,17 @@ def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
     arguments = [uuid_array([wait.letter_id for wait in waits]), [str(wait.decision) for wait in waits]]
     rows = [row for row in fetch_all(_FACTS_SQL, arguments) if row.fact]
     facts = {row.letter_id: row.fact for row in rows}
-    if refusals := [(row.letter_id, row.fact) for row in rows if row.decision in _REFUSALS]:
-        facts |= {letter_id: text for (letter_id, _stored), text in hide_in_letter_errors(refusals).items()}
+    quotes = [(row.letter_id, row.fact) for row in rows if row.decision not in _NAMING]
+    if quotes:
+        facts |= {letter_id: text for (letter_id, _stored), text in hide_in_letter_errors(quotes).items()}
     return {pk: escape_controls(" ".join(mask_and_truncate(fact, MAX_QUOTE).split())) for pk, fact in facts.items()}
 
 
 def _describe(wait: LetterDecision, fact: str) -> str:
     if wait.kind is DecisionKind.SET_ASIDE and wait.decision.kind is not DecisionKind.SET_ASIDE:
-        return gettext("Muted. %(wait)s") % {"wait": _describe(wait._replace(kind=wait.decision.kind), fact)}
+        return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {
+            "wait": _describe(wait._replace(kind=wait.decision.kind), fact)
+        }
     if fact and (sentence := QUOTING_SENTENCES.get((wait.decision, wait.kind))):
         return str(sentence % {"fact": fact})
     if wait.decision is Decision.RUN_PAUSED and wait.needs_person:
@@ -118,8 +121,8 @@ def _describe_policy(wait: LetterDecision) -> str:
         return ""
     if wait.decision in (Decision.SCHEDULED, Decision.DUE):
         sentence = ngettext(
-            "The policy “%(policy)s” will send the task again, at most %(limit)s time.",
-            "The policy “%(policy)s” will send the task again, at most %(limit)s times.",
+            "The policy “%(policy)s” will send the task again, at most %(limit)s time in all.",
+            "The policy “%(policy)s” will send the task again, at most %(limit)s times in all.",
             limit,
         )
     elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_out_of_time):
@@ -131,10 +134,10 @@ def _describe_policy(wait: LetterDecision) -> str:
         )
     else:
         sentence = ngettext(
-            "The policy “%(policy)s” sent the task %(limit)s of %(limit)s time without success, so fix the cause and "
+            "The policy “%(policy)s” has reached its limit of %(limit)s recovery without success, so fix the cause and "
             "recover, or give up.",
-            "The policy “%(policy)s” sent the task %(limit)s of %(limit)s times without success, so fix the cause and "
-            "recover, or give up.",
+            "The policy “%(policy)s” has reached its limit of %(limit)s recoveries without success, so fix the cause "
+            "and recover, or give up.",
             limit,
         )
     return sentence % {"policy": display_name(wait.policy_name), "limit": limit}

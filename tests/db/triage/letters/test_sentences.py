@@ -4,6 +4,8 @@ import json
 from datetime import timedelta
 
 import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.lifecycle.policies.decisions import decide
@@ -72,7 +74,7 @@ def test_policy_and_its_limit_are_named():
 
 
 @pytest.mark.parametrize(
-    ("sends", "hours", "expected"), [(7, 1, "7 of 7 times"), (2, 24, "after a day"), (2, 1, "has ended")]
+    ("sends", "hours", "expected"), [(7, 1, "limit of 7"), (2, 24, "after a day"), (2, 1, "has ended")]
 )
 def test_end_of_automation_says_which_limit_was_reached(sends, hours, expected):
     due_since = timezone.now() - timedelta(hours=hours)
@@ -93,7 +95,7 @@ def test_awaited_build_is_named(fields):
 
 
 def test_mute_is_named_if_it_sets_another_wait_aside():
-    assert describe(create_waiting(cause="terminal", muted_until=TOMORROW)).startswith("Muted.")
+    assert describe(create_waiting(cause="terminal", muted_until=TOMORROW)).startswith("Muted")
 
 
 def test_letters_with_different_warnings_are_counted_apart():
@@ -105,13 +107,14 @@ def test_letters_with_different_warnings_are_counted_apart():
     assert [(wait.letters, "Second." in wait.sentence) for wait in waits] == [(2, True), (1, False)]
 
 
-@pytest.mark.parametrize(("fields", "queries"), [({}, 0), ({"warnings": [warn("There is a copy.")]}, 1)])
-def test_number_of_queries_does_not_grow(fields, queries, django_assert_num_queries):
-    for _ in range(3):
-        create_waiting(**fields)
-    decisions = get_decisions()
+@pytest.mark.parametrize("fields", [{}, {"warnings": [warn("There is a copy.")]}])
+def test_number_of_queries_does_not_grow(django_assert_num_queries, fields):
+    letter_ids = [create_waiting(**fields).pk for _ in range(5)]
+    decisions = list(decide(letter_ids, now=timezone.now()).values())
+    with CaptureQueriesContext(connection) as queries_for_one:
+        describe_waits(decisions[:1])
 
-    with django_assert_num_queries(queries):
+    with django_assert_num_queries(len(queries_for_one)):
         describe_waits(decisions)
 
 
@@ -124,4 +127,13 @@ def test_refusal_is_quoted_without_the_secrets_of_its_letter():
     worker.send(acknowledgement(recovery, "refused", error=f"The broker rejects {secret} here"))
 
     assert "“The broker rejects" in describe(letter)
+    assert secret not in describe(letter)
+
+
+def test_warning_is_quoted_without_the_secrets_of_its_letter():
+    secret = "hunter" + "2x9"
+    warning = {"code": "other", "text": f"Logging in with {secret} may have worked."}
+    letter = create_letter(payload=json.dumps({"password": secret}), warnings=[warning])
+
+    assert "“Logging in with" in describe(letter)
     assert secret not in describe(letter)
