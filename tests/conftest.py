@@ -139,11 +139,10 @@ def _truncate(tables: Iterable[str]) -> None:
     Retries on deadlock, because a request from a closed browser may still be running.
     """
     names = ", ".join(f'"{name}"' for name in sorted({*tables, "queues_counter_deltas"}))
-    statement = f"TRUNCATE {names} CASCADE"
-    if '"deadletters_operator_actions"' in names:
-        # The trigger allows only a full flush. The three statements run in one transaction.
-        switch = "ALTER TABLE deadletters_operator_actions {} TRIGGER deadletters_audit_no_truncate"
-        statement = f"{switch.format('DISABLE')}; {statement}; {switch.format('ENABLE')}"
+    # The trigger allows only a full flush. The cascade reaches the audit log even when autovacuum has emptied it, so
+    # that it is not among the tables. The three statements run in one transaction.
+    switch = "ALTER TABLE deadletters_operator_actions {} TRIGGER deadletters_audit_no_truncate"
+    statement = f"{switch.format('DISABLE')}; TRUNCATE {names} CASCADE; {switch.format('ENABLE')}"
     for can_retry in (True, True, False):
         try:
             with connection.cursor() as cursor:
