@@ -10,7 +10,7 @@ from django.utils import timezone
 from deadletters.base.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects.queries import count_by_subject, get_subject_key
-from deadletters.models import FailureGroup
+from deadletters.models import DeadLetter, FailureGroup
 from deadletters.reports import subject_detail
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.queries import recent
@@ -61,14 +61,21 @@ def explain_page(filters):
         (LetterFilter(source="billing"), "wh_dead_letters_by_source"),
         (LetterFilter(type="type.7"), "wh_dead_letters_by_type"),
         (LetterFilter(subject="order:42"), "deadletters_subjects_key"),
-        (LetterFilter(q="0192f0c0-1111-7000-8000-00000000aaaa"), "wh_dead_letters_one_per_message"),
+        (LetterFilter(q="0192f0c0-1111-7000-8000-00000000aaaa"), "deadletters_search_"),
     ],
-    ids=["newest", "a later page", "state", "reason", "source", "type", "subject", "id"],
+    ids=["newest", "a later page", "state", "reason", "source", "type", "subject", "ID in a header"],
 )
 def test_page_query_uses_an_index(letters, filters, index):
     plan = explain_page(filters)
 
     assert index in plan
+    assert "Seq Scan on wh_dead_letters" not in plan
+
+
+def test_search_for_a_message_id_uses_its_index(letters):
+    plan = explain_page(LetterFilter(q=str(DeadLetter.objects.first().source_id)))
+
+    assert "wh_dead_letters_one_per_message" in plan
     assert "Seq Scan on wh_dead_letters" not in plan
 
 
