@@ -110,7 +110,12 @@ def test_group_does_not_say_that_the_error_cleared_if_letters_failed_again(page,
 def test_run_of_a_policy_shows_no_options_and_no_deadline(page, run):
     response = page.get(run.get_absolute_url())
 
-    assert list(get_facts(response)) == ["Waiting since", "Canaries", "Last canary", "Next canary"]
+    assert list(get_facts(response)) == [
+        "Waiting since",
+        "Canaries (sent first, as a test)",
+        "Last canary",
+        "Next canary",
+    ]
     assert get_text(response, "h1").startswith("Automatic recovery in inbox")
     assert "canaries" not in get_text(response, "#plan")
     assert "holds" in get_text(response, "#run-help")
