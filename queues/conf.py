@@ -2,7 +2,6 @@
 
 import os
 import re
-import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from datetime import timedelta
@@ -20,6 +19,7 @@ from django.core.signals import setting_changed
 from django.dispatch import receiver
 from django.utils.module_loading import import_string
 
+from deadletters.common.disks import get_temporary_directory
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
@@ -65,7 +65,7 @@ def _default_journal_dir() -> Path:
     """Return a directory per user and database, so that projects on one host do not read each other's journals."""
     database = settings.DATABASES["default"]
     name = ":".join(str(database.get(key, "")) for key in ("HOST", "PORT", "NAME"))
-    return Path(tempfile.gettempdir()) / f"deadletters-{os.getuid()}-{sha256(name.encode()).hexdigest()[:16]}"
+    return get_temporary_directory() / f"deadletters-{os.getuid()}-{sha256(name.encode()).hexdigest()[:16]}"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -9,11 +9,19 @@ _TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compa
 _CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
 
 
+def get_temporary_directory() -> Path:
+    """Return the system's temporary directory, even if it cannot be written, as on a read-only root file system."""
+    try:
+        return Path(tempfile.gettempdir())
+    except FileNotFoundError:
+        return Path(_TEMPORARY_DIRECTORIES[0])
+
+
 def is_temporary(directory: Path) -> bool:
     """Return True if a restart of the host, or the replacement of its container, would delete the directory."""
     directory = directory.resolve()
     mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
-    for temporary in {Path(path).resolve() for path in (tempfile.gettempdir(), *_TEMPORARY_DIRECTORIES)}:
+    for temporary in {Path(path).resolve() for path in (get_temporary_directory(), *_TEMPORARY_DIRECTORIES)}:
         if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):  # Not a volume inside it.
             return True
     with suppress(OSError):

@@ -6,7 +6,6 @@ one, while another deployment differs in more.
 """
 
 import os
-import tempfile
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 from celery import Celery
 
 from deadletters.client.messaging.brokers import describe_broker
+from deadletters.common.disks import get_temporary_directory
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 
 
@@ -28,7 +28,7 @@ class SpoolLocation:
         self.unknown_source = f"_worker-{self.app_hash}-{hash_values(queues)}"
         self.source = match["source"] if (match := SOURCE_TOKEN_PATTERN.fullmatch(token)) else self.unknown_source
 
-        default = Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{self.app_hash}")
+        default = get_temporary_directory() / f"deadletters-{os.getuid()}-{self.app_hash}"
         root = os.path.expanduser(root)  # noqa: PTH111 - Path.expanduser() raises for a user without a home
         self.directory = Path(root or default).absolute() / ".".join([self.source, *self.hashes])
 
