@@ -60,6 +60,7 @@ _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["fail_on_logged_error", "ignore_logged_errors"], list),
     **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age", "visibility_timeout"], int),
     "routes": dict,
+    "logged_errors": dict,
     "task_counts": dict,
     "fail_on_logged_exception": bool,
     "follows_pace": bool,
@@ -229,9 +230,10 @@ class Heartbeat(serializers.Serializer):
     task_counts = DictField(child=DictField(child=IntegerField()), required=False, help_text="New outcomes by task.")
     counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
     counts_age = IntegerField(required=False, help_text="The seconds since the oldest outcome in the counts.")
-    fail_on_logged_exception = BooleanField(required=False)
-    fail_on_logged_error = ListField(child=CharField(), required=False)
-    ignore_logged_errors = ListField(child=CharField(), required=False)
+    logged_errors = DictField(child=CharField(), required=False, help_text="The worker's option of that name.")
+    fail_on_logged_exception = BooleanField(required=False, help_text="From clients without `logged_errors`.")
+    fail_on_logged_error = ListField(child=CharField(), required=False, help_text="Likewise.")
+    ignore_logged_errors = ListField(child=CharField(), required=False, help_text="Likewise.")
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
     follows_pace = BooleanField(required=False, help_text="The worker reads `heartbeat_seconds`.")
     is_stopped = BooleanField(required=False)

@@ -39,7 +39,7 @@ _SOURCE_REASON_LABELS = {
     "task_revoked": gettext_lazy("Task revoked"),
     "invalid_message": gettext_lazy("Invalid message"),
     "rejected": gettext_lazy("Rejected by a consumer"),
-    "expired": gettext_lazy("Message TTL expired"),
+    "expired": gettext_lazy("Expired"),
     "maxlen": gettext_lazy("Queue length limit exceeded"),
     "delivery_limit": gettext_lazy("Delivery limit reached"),
     "max_receives_exceeded": gettext_lazy("Maximum receives exceeded"),

@@ -36,7 +36,7 @@ HELP = "check the connection to the dashboard, and send a harmless task that fai
 POLL_SECONDS = 0.5
 
 NOT_CONNECTED = (
-    "The app is not connected to a dashboard. Call deadletters.client.connect(app, fail_on_logged_exception=True) "
+    "The app is not connected to a dashboard. Call deadletters.client.connect(app) "
     "where it is created, and set DEADLETTERS_URL and DEADLETTERS_TOKEN as for its workers."
 )
 NO_WORKER = (

@@ -16,6 +16,9 @@ from queues.models.fields import timestamps_in_range
 
 DEFAULT_LIMIT = 10
 DEFAULT_FIRST_DELAY_SECONDS = 60
+EXPIRED_CAUSE = "expired"
+POLICY_CAUSES = (*map(str, Cause), EXPIRED_CAUSE)
+"""The values of `deadletters_get_cause`, by which policies match letters."""
 
 
 class PolicyMode(models.TextChoices):
@@ -30,7 +33,7 @@ class RecoveryPolicy(models.Model):
     """An entry in the list of policies. The first that matches a letter decides; see `policies.sql`.
 
     An empty selector matches every letter. The exception is the cause of an automatic policy, which then covers only
-    ordinary failures: attempts exhausted, or imported and not terminal.
+    ordinary failures: attempts exhausted, or imported and neither terminal nor expired.
 
     Attributes:
         position: The place in the list. The defaults come after all other policies.
@@ -52,7 +55,7 @@ class RecoveryPolicy(models.Model):
     # Both must equal the letter's.
     error_class = models.CharField(max_length=200, blank=True, default="", db_default="")
     error_code = models.CharField(max_length=200, blank=True, default="", db_default="")
-    cause = models.CharField(max_length=20, blank=True, choices=[(c.value, c.value.replace("_", " ")) for c in Cause])
+    cause = models.CharField(max_length=20, blank=True, choices=[(c, c.replace("_", " ")) for c in POLICY_CAUSES])
     failure_reason = models.IntegerField(
         choices=[(r.value, r.name.replace("_", " ").lower()) for r in FailureReason], null=True, blank=True
     )

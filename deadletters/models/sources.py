@@ -88,7 +88,7 @@ class TaskCount(models.Model):
         task: Their `message_type`, or the name of a perspective. Not masked.
         started_at: No outcome is older than this. None means `hour`.
         logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
-        without_exception: Those of them that `fail_on_logged_exception` passed over, because they had no exception.
+        without_exception: Those of them that got no letter only because they had no exception.
         succeeded_since_failure: The successes in the batches that began after `failure_reported_at`. The order of
             outcomes within a batch, or in batches that overlap, is unknown.
     """
@@ -137,8 +137,8 @@ class SourceWorker(models.Model):
         dropped: Records that were lost because the spool was full.
         counts_sequence: The number of its last batch of task counts, or None if it reports no counts.
         checks: The checks that it supports, such as "signature".
-        fail_on_logged_error, ignore_logged_errors: The patterns in its options of those names.
-        fail_on_logged_exception: Its option of that name, or None if it reports none.
+        logged_errors: Its option of that name, as [pattern, value] pairs, because jsonb would reorder an object.
+        fail_on_logged_exception: That option of a client older than `logged_errors`, and otherwise None.
         description_digest: A hash of the `DESCRIPTION_FIELDS` that were last stored, and of the masking settings.
         routes_hash, patterns_hash: Let a query read these large values from one of the workers that share them.
         heartbeat_delay: What the dashboard has told it to add to the usual 20 seconds between heartbeats.
@@ -162,8 +162,7 @@ class SourceWorker(models.Model):
     warnings = ArrayField(models.TextField(), default=list)
     counts_sequence = models.BigIntegerField(null=True)
     checks = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
-    fail_on_logged_error = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
-    ignore_logged_errors = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    logged_errors = models.JSONField(db_default=models.Value([], models.JSONField()))
     routes_hash = models.GeneratedField(
         expression=models.Func(
             Cast("routes", models.TextField()), 0, function="hashtextextended", output_field=models.BigIntegerField()
@@ -173,7 +172,9 @@ class SourceWorker(models.Model):
     )
     patterns_hash = models.GeneratedField(
         expression=models.Func(
-            template="hash_array_extended(fail_on_logged_error, 1) # hash_array_extended(ignore_logged_errors, 2)",
+            "logged_errors",
+            0,
+            function="jsonb_hash_extended",
             output_field=models.BigIntegerField(),
         ),
         output_field=models.BigIntegerField(),

@@ -51,7 +51,7 @@ class Plan:
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
-            counting it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.
+            counting it as a failure. Does not apply to "all" in `logged_errors`, or to `report_failure()`.
         by_name: Let workers move the arguments of the letters that have one of `refused_signatures`.
         by_position: Send the letters that have one of `refused_signatures` without their parameter names.
         refused_signatures: Set when the run starts, because sending a letter removes its refusal.

@@ -3,14 +3,15 @@
 import glob
 import json
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from django.conf import settings
 
+from deadletters.client import logged_errors
 from deadletters.connectors.celery.heartbeats import MAX_PATTERNS
 from deadletters.connectors.celery.task_counts import MAX_TASKS, RETENTION
 from deadletters.connectors.celery.workers import has_workers
@@ -38,16 +39,15 @@ SELECT s.name AS source, o.*, t.*
               AND ({IS_LIVE_SQL} OR id = (SELECT max(id) FROM deadletters_source_workers WHERE source = s.name))
             GROUP BY 2, 3
        ), patterns AS (
-           SELECT fail_on_logged_error, ignore_logged_errors FROM deadletters_source_workers
+           SELECT pair FROM deadletters_source_workers, jsonb_array_elements(logged_errors) WITH ORDINALITY p(pair, n)
             WHERE id = ANY (ARRAY(SELECT max(id) FROM workers GROUP BY patterns_hash
                                    ORDER BY 1 DESC LIMIT %(variants)s))
+            GROUP BY pair ORDER BY max(id) DESC, (array_agg(n ORDER BY id DESC))[1] LIMIT %(patterns)s
        )
-       SELECT bool_and(fail_on_logged_exception IS TRUE) IS TRUE AS captures_exceptions,
+       SELECT bool_and(fail_on_logged_exception IS NOT FALSE) IS TRUE AS captures_exceptions,
+              count(fail_on_logged_exception) > 0 AS has_old_clients,
               count(DISTINCT patterns_hash) > %(variants)s AS has_more_patterns,
-              ARRAY(SELECT DISTINCT unnest(fail_on_logged_error) FROM patterns
-                     ORDER BY 1 LIMIT %(patterns)s) AS opted_in,
-              ARRAY(SELECT DISTINCT unnest(ignore_logged_errors) FROM patterns
-                     ORDER BY 1 LIMIT %(patterns)s) AS opted_out
+              ARRAY(SELECT ARRAY[pair ->> 0, pair ->> 1] FROM patterns) AS pairs
          FROM workers
        ) o, LATERAL (
        SELECT array_agg(task) AS tasks, array_agg(total) AS totals, array_agg(last_logged_at) AS times
@@ -82,23 +82,21 @@ class LoggedErrors:
     """What the workers of one source do with logged errors.
 
     Attributes:
-        captures_exceptions: All workers have `fail_on_logged_exception`.
-        opted_in: The patterns in `fail_on_logged_error`.
-        opted_out: The patterns in `ignore_logged_errors`.
-        has_more_patterns: The workers have over `MAX_VARIANTS` sets of patterns, so those two lists are incomplete.
+        option: Their `logged_errors`. Where they differ, the newest worker comes first.
+        has_old_clients: Some have a client that would refuse that option.
+        has_more_patterns: The workers have over `MAX_VARIANTS` sets of patterns, so `option` is incomplete.
         counts: The tasks whose logged errors got no letters, most frequent first.
     """
 
     source: str
-    captures_exceptions: bool
-    opted_in: Sequence[str]
-    opted_out: Sequence[str]
+    option: Mapping[str, str]
+    has_old_clients: bool
     has_more_patterns: bool
     counts: Sequence[LoggingTask]
 
     @cached_property
     def matches(self) -> Matches:
-        return match_names([row.task for row in self.counts], [*self.opted_in, *self.opted_out])
+        return match_names([row.task for row in self.counts], self.option)
 
     @cached_property
     def undecided_tasks(self) -> list[LoggingTask]:
@@ -114,29 +112,25 @@ class LoggedErrors:
         return len(self.undecided_tasks) - len(self.tasks)
 
     @property
-    def capture_line(self) -> OptionLine:
-        return self._format_option("fail_on_logged_exception", value=True)
-
-    @property
     def opt_in_line(self) -> OptionLine:
-        return self._format_patterns("fail_on_logged_error", self.opted_in, (row.task for row in self.tasks))
+        return self._format_option((row.task for row in self.tasks), "all")
 
     @property
     def opt_out_line(self) -> OptionLine:
         return self.format_opt_out(row.task for row in self.tasks)
 
     def is_opted_out(self, task: str) -> bool:
-        return task in match_names([task], self.opted_out).names
+        pattern = match_names([task], self.option).names.get(task)
+        return pattern is not None and self.option[pattern] == "none"
 
     def format_opt_out(self, tasks: Iterable[str]) -> OptionLine:
-        """Return the masked line that opts out exactly these tasks, besides those that are opted out already."""
-        return self._format_patterns("ignore_logged_errors", self.opted_out, tasks)
+        """Return the masked line that opts out exactly these tasks, and keeps the workers' other patterns."""
+        return self._format_option(tasks, "none")
 
-    def _format_patterns(self, name: str, patterns: Sequence[str], tasks: Iterable[str]) -> OptionLine:
-        added = sorted(glob.escape(mask_text(task)) for task in tasks)
-        return self._format_option(name, [*map(mask_text, patterns), *added])
-
-    def _format_option(self, name: str, value: Any) -> OptionLine:
+    def _format_option(self, tasks: Iterable[str], choice: str) -> OptionLine:
+        added = dict.fromkeys(sorted(glob.escape(mask_text(task)) for task in tasks), choice)
+        name = "logged_errors"
+        value = logged_errors.merge(added, {mask_text(pattern): each for pattern, each in self.option.items()})
         if (options := getattr(settings, "OPTIONS_FROM_ENVIRONMENT", {}).get(self.source)) is not None:
             text = shlex.quote(json.dumps(options | {name: value}))
             return OptionLine(f"DEADLETTERS_CAPTURE_OPTIONS={text}", "environment")
@@ -160,9 +154,8 @@ def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS)
     return [
         LoggedErrors(
             source=row.source,
-            captures_exceptions=row.captures_exceptions,
-            opted_in=row.opted_in,
-            opted_out=row.opted_out,
+            option=logged_errors.merge(*({pattern: value} for pattern, value in row.pairs)),
+            has_old_clients=row.has_old_clients,
             has_more_patterns=row.has_more_patterns,
             counts=list(map(LoggingTask, row.tasks, row.totals, row.times)) if row.tasks else [],
         )

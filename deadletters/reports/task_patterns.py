@@ -16,9 +16,9 @@ _WILDCARDS = re.compile(r"\[.*\]|[*?]", re.DOTALL)
 
 
 class Matches(NamedTuple):
-    """The names that match a pattern. Unless `is_complete`, others may match too."""
+    """The names that match, each with its first pattern. Unless `is_complete`, there may be others."""
 
-    names: set[str]
+    names: dict[str, str]
     is_complete: bool
 
 
@@ -27,17 +27,19 @@ def match_names(names: Collection[str], patterns: Iterable[str]) -> Matches:
     deadline = thread_time() + MATCH_SECONDS
     # A name can match only if it contains the pattern's longest plain text, which is much quicker to test.
     literals = {pattern: max(_WILDCARDS.split(pattern), key=len) for pattern in patterns}
-    matched = {name for name in names if literals.get(name) == name}
+    matched = {name: name for name in names if literals.get(name) == name}
+    positions = {pattern: position for position, pattern in enumerate(literals)}
     all_names = "\n".join(names)
     expressions = []
     for pattern, literal in literals.items():
         if thread_time() > deadline:
             return Matches(matched, is_complete=False)
         if names and literal != pattern and literal in all_names:
-            expressions.append((literal, re.compile(translate(pattern))))
+            expressions.append((pattern, literal, re.compile(translate(pattern))))
     for name in names if expressions else ():
         if thread_time() > deadline:
             return Matches(matched, is_complete=False)
-        if any(expression.match(name) for literal, expression in expressions if literal in name):
-            matched.add(name)
+        candidates = (pattern for pattern, literal, regex in expressions if literal in name and regex.match(name))
+        if first := next(candidates, None):
+            matched[name] = min(first, matched.get(name, first), key=positions.__getitem__)
     return Matches(matched, is_complete=True)

@@ -266,7 +266,7 @@ if DEMO:
     }
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
-_capture_options = {"fail_on_logged_exception": DEMO, **env.json_object("DEADLETTERS_CAPTURE_OPTIONS")}
+_capture_options = env.json_object("DEADLETTERS_CAPTURE_OPTIONS")
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     # The spool lasts as long as an embedded database, about which the launcher warns.
     _options = {"warn_if_temporary": DATABASES["default"]["HOST"] != str(DataPaths(data=DATA_DIR).sockets)}

@@ -40,9 +40,7 @@ ENVIRONMENT = (
     "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}\n"
     "export DEADLETTERS_SPOOL_DIR=~/.local/state/deadletters"
 )
-CONNECT_CODE = (
-    "from deadletters.client import connect\n\nconnect(app, fail_on_logged_exception=True)  # The Celery app."
-)
+CONNECT_CODE = "from deadletters.client import connect\n\nconnect(app)  # The Celery app."
 
 
 class AddSourceForm(ActionForm):

@@ -13,14 +13,26 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 from celery import current_app
+from django.conf import settings
 from django.contrib.auth.models import User
+from django.test import override_settings
 
+from deadletters import bootstrap
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RemoteSource, RunState, SourceWorker
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    RecoveryRun,
+    RecoveryStatus,
+    RemoteSource,
+    RunState,
+    SourceWorker,
+)
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
 from deadletters.triage.letters import services as letter_services
@@ -31,6 +43,7 @@ from tests.bench.runs import TABLES
 from tests.bench.subject_rules import use_rules
 from tests.bench.workers import Workers, celery_worker
 from tests.support.launcher import get_free_port, get_web_command, is_healthy
+from tests.support.notifications import check_alerts
 
 RULES = ("args[0].number", "arguments.payload.text", "headers.id", "headers.origin", "properties.correlation_id")
 TASKS = 5_000
@@ -49,7 +62,6 @@ class Project:
         return Workers(
             command,
             DEADLETTERS_CAPTURE_CELERY=str(captures),
-            DEADLETTERS_CAPTURE_OPTIONS='{"fail_on_logged_exception": true}',
             BENCH_FAIL="1" if is_failing else "",
             BENCH_TASK_SECONDS=str(seconds),
         )
@@ -57,12 +69,12 @@ class Project:
     def wait_until_ready(self, workers: Workers) -> None:
         wait_until_ready(workers)
 
-    def send_tasks(self, count: int) -> None:
+    def send_tasks(self, count: int, **options: Any) -> None:
         task = self.app.tasks[tasks.fail_on_request.name]
         with self.app.producer_or_acquire() as producer:
             for batch in work.build_backlog(count):
                 for payload in batch:
-                    task.apply_async([payload], producer=producer)
+                    task.apply_async([payload], producer=producer, **options)
 
 
 class Service(Project):
@@ -95,7 +107,8 @@ class Service(Project):
 def run_dashboard() -> Iterator[Service]:
     port = get_free_port()
     url = f"http://127.0.0.1:{port}/"
-    with Workers(get_web_command(port), celery_worker(processes=1), DEADLETTERS_CAPTURE_CELERY="off") as dashboard:
+    commands = get_web_command(port), celery_worker(processes=1)
+    with Workers(*commands, DEADLETTERS_CAPTURE_CELERY="off") as dashboard:
         dashboard.wait_until(partial(is_healthy, url))
         wait_until_ready(dashboard)
         yield Service(url)
@@ -178,6 +191,30 @@ def client_failures(bench: Bench) -> None:
     bench.guard("five rules / no rules", rates["five rules"] / rates["no rules"], recorded=0.84)
 
 
+def client_expired(bench: Bench) -> None:
+    """A backlog of tasks that have expired. Alerts are checked as often as possible while it arrives."""
+    count, notifications = bench.size(10_000), []
+
+    def is_stored() -> bool:
+        was_stored = DeadLetter.objects.count() >= count
+        notifications.extend(check_alerts())
+        return was_stored
+
+    alerts = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:1"}}
+    with run_dashboard() as project, override_settings(DEADLETTERS=settings.DEADLETTERS | alerts):
+        clear_letters()
+        bootstrap.create_default_alert_rules()
+        project.send_tasks(count, expires=0.001)
+        started = time.monotonic()
+        with project.create_worker(captures=True) as workers:
+            workers.wait_until(is_stored, timeout=TIMEOUT_SECONDS, interval=1)
+            bench.report("from the worker's start", "tasks/s", [Sample(count / (time.monotonic() - started))])
+    letters = DeadLetter.objects.filter(source_reason="expired").count()
+    bench.check("letters", letters, at_least=count, at_most=count, unit="letters")
+    bench.check("groups", FailureGroup.objects.count(), at_least=1, at_most=1, unit="groups")
+    bench.check("notifications", len(notifications), at_least=1, at_most=1, unit="notifications")
+
+
 def client_recovery(bench: Bench) -> None:
     with run_dashboard() as project:
         celery_recovery(bench, project)
@@ -242,7 +279,7 @@ def run_backlog(project: Project, count: int, *, captures: bool, is_failing: boo
             workers.wait_until(lambda: DeadLetter.objects.count() == count, interval=0.05)
             ended = time.monotonic()
         sample = Sample((count - 1) / (ended - first.time), get_peak_memory(*list_processes(workers)))
-    assert SourceWorker.objects.filter(fail_on_logged_exception=True).exists() == captures
+    assert SourceWorker.objects.exists() == captures
     return sample
 
 

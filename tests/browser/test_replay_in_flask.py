@@ -31,7 +31,7 @@ def create_app():
     celery = app.extensions["celery"] = Celery(app.name, task_cls=FlaskTask)
     celery.config_from_object({"broker_url": "memory://", "accept_content": ["json", "pickle"]})
     celery.set_default()
-    connect(celery, fail_on_logged_error=["*"])
+    connect(celery, logged_errors={"*": "all"})
     return app
 
 @shared_task

@@ -24,11 +24,11 @@ from tests.support.urls import get_url
 
 _FLEET_SQL = """
 INSERT INTO deadletters_source_workers (
-       source, worker_id, name, build, destinations, brokers, warnings, routes, ignore_logged_errors, spool_id, spooled,
+       source, worker_id, name, build, destinations, brokers, warnings, routes, logged_errors, spool_id, spooled,
        is_stopped, last_seen_at)
 SELECT 'billing', gen_random_uuid(), 'celery@host-' || n, 'v' || variant, ARRAY['default', 'private-' || variant], '{}',
        ARRAY['Warning ' || variant], %(routes)s::jsonb || jsonb_build_object('own', 'private-' || variant),
-       ARRAY['chat' || variant || '.*'], 'spool-' || n, 1,
+       to_jsonb(ARRAY[['chat' || variant || '.*', 'none']]), 'spool-' || n, 1,
        is_gone, now() + CASE WHEN is_gone THEN interval '-1 hour' ELSE interval '1 hour' END
   FROM unnest(ARRAY[true, false]) AS is_gone, generate_series(1, %(size)s) AS n, mod(n, %(variants)s) AS variant
 """
@@ -49,7 +49,7 @@ def prepare_readers(user: Any) -> dict[str, Callable[[], object]]:
     """Create letters of the fleet's source, and return the functions that read its workers, by name."""
     client, worker = Client(), RemoteWorker()
     client.force_login(user)
-    worker.beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1}})
+    worker.beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1, "without_exception": 1}})
     letter = worker.fail(message_format="celery", source_reason="exception_logged")
     recover(dead_letter_id=worker.fail(id="waiting").pk, user=user)
     update_groups()

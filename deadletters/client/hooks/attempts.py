@@ -71,8 +71,8 @@ REUSED_ID_WARNING = LetterWarning(
 RECOVERY_LOGGED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN,
     "A recovery of this task logged an error and returned, so the work may have been done. If the error is harmless, "
-    'choose "Accept logged errors" when you recover other letters of this task. If it is real, add the task to '
-    "fail_on_logged_error.",
+    'choose "Accept logged errors" when you recover other letters of this task. If it is real, set the task to '
+    '"all" in the option logged_errors.',
 )
 RESENT_WARNING = LetterWarning(
     WarningCode.HAS_COPY, "The task sent another task with the same name. If that was a retry, it may do the work."

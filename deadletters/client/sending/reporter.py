@@ -364,9 +364,7 @@ class Reporter(threading.Thread):
             "is_stopped": is_stopped,
             "has_broker": not self.was_broker_lost,
             "checks": ["signature", MOVES_CHECK, check_task.NAME],
-            "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
-            "fail_on_logged_exception": self.capture.options.fail_on_logged_exception,
-            "ignore_logged_errors": list(self.capture.options.ignore_logged_errors),
+            "logged_errors": self.capture.options.merged_logged_errors,
         }
 
     def have_counts_changed(self) -> bool:

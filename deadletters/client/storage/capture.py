@@ -6,9 +6,9 @@ import time
 import zlib
 from base64 import b64encode
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from functools import cached_property
@@ -22,7 +22,7 @@ from kombu.entity import Queue
 from kombu.exceptions import ContentDisallowed, SerializerNotInstalled
 from kombu.message import Message
 
-from deadletters.client import check_task
+from deadletters.client import check_task, logged_errors
 from deadletters.client.error_classes import is_error_class, name_classes
 from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import describe_broker
@@ -47,6 +47,7 @@ from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
+from deadletters.common.heartbeats import REPLACED_OPTIONS
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import escape_controls, safe_str
@@ -84,10 +85,8 @@ class Options:
     Attributes:
         exclude: Names of tasks that are not captured, in which `*` matches any text. Also exception classes, or their
             dotted paths, that make no letter.
-        fail_on_logged_exception: Whether any task gets a letter if it logs an error while it handles an exception, or
-            logs the exception later, and returns.
-        fail_on_logged_error: Names of tasks that get a letter if they log any error and return. `*` matches any text.
-        ignore_logged_errors: Names of tasks to which neither of those two options applies. `*` matches any text.
+        logged_errors: Which errors give a letter to a task that logs them and returns, by task pattern: "all", "none",
+            or by default "exceptions", which are those with an exception. The first pattern that matches decides.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
@@ -96,12 +95,12 @@ class Options:
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
         max_worker_deaths: After this many deaths, a task is removed from the broker instead of being run again.
         allow_pickle: Whether to publish a pickle that a remote dashboard sends. Unpickling can run any code.
+        fail_on_logged_exception, fail_on_logged_error, ignore_logged_errors: Replaced by `logged_errors`. They cause
+            a warning, and apply to the tasks that it does not name.
     """
 
     exclude: Sequence[str | type[BaseException]] = ()
-    fail_on_logged_exception: bool = False
-    fail_on_logged_error: Sequence[str] = ()
-    ignore_logged_errors: Sequence[str] = ()
+    logged_errors: Mapping[str, str] = field(default_factory=dict)
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
@@ -110,9 +109,15 @@ class Options:
     report_running: bool = True
     max_worker_deaths: int | None = None
     allow_pickle: bool = False
+    fail_on_logged_exception: bool | None = None
+    fail_on_logged_error: Sequence[str] = ()
+    ignore_logged_errors: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         self._check_exclude()
+        logged_errors.check(self.logged_errors)
+        if self.fail_on_logged_exception is not None and type(self.fail_on_logged_exception) is not bool:
+            raise ValueError("fail_on_logged_exception must be true or false.")
         for name in ("fail_on_logged_error", "ignore_logged_errors", "broker_aliases"):
             values = getattr(self, name)
             if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
@@ -121,27 +126,37 @@ class Options:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
             raise ValueError("max_spool_bytes must be a positive whole number.")
-        for name in (
-            "fail_on_logged_exception",
-            "warn_if_temporary",
-            "report_arguments",
-            "report_running",
-            "allow_pickle",
-        ):
+        for name in ("warn_if_temporary", "report_arguments", "report_running", "allow_pickle"):
             if type(getattr(self, name)) is not bool:
                 raise ValueError(f"{name} must be true or false.")
         cap = self.max_worker_deaths
         if cap is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
             raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_DEATHS}.")
 
+    @cached_property
+    def merged_logged_errors(self) -> dict[str, str]:
+        """`logged_errors`, with the effect of the options that it has replaced."""
+        lists = logged_errors.convert_lists(self.ignore_logged_errors, self.fail_on_logged_error)
+        others = {"*": "none"} if self.fail_on_logged_exception is False else {}
+        return logged_errors.merge(self.logged_errors, lists, others)
+
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
         """Return which of a task's logged errors make a letter: all (ERROR_LOGGED), EXCEPTION_LOGGED or None."""
         names = {task_name, escape_controls(task_name)}  # The dashboard knows only the escaped name.
-        if any(fnmatchcase(name, pattern) for name in names for pattern in self.ignore_logged_errors):
-            return None
-        if any(fnmatchcase(name, pattern) for name in names for pattern in self.fail_on_logged_error):
-            return SourceReason.ERROR_LOGGED
-        return SourceReason.EXCEPTION_LOGGED if self.fail_on_logged_exception else None
+        for pattern, value in self.merged_logged_errors.items():
+            if any(fnmatchcase(name, pattern) for name in names):
+                return logged_errors.REASONS[value]
+        return logged_errors.REASONS[logged_errors.DEFAULT]
+
+    def describe_replaced(self) -> str:
+        """Return a warning about the replaced options that are set, or "" if there are none."""
+        names = [name for name in REPLACED_OPTIONS if getattr(self, name) not in (None, ())]
+        if not names:
+            return ""
+        advice = f"Set logged_errors={self.merged_logged_errors!r} instead."
+        if not self.merged_logged_errors:
+            advice = "Logged exceptions now give letters by default, so logged_errors need not be set."
+        return f"Remove {' and '.join(names)} from the options, because a later version will refuse that. {advice}"
 
     def _check_exclude(self) -> None:
         if not isinstance(self.exclude, list | tuple):
@@ -334,7 +349,9 @@ class Capture:
         self.uncertain_spools = uncertain
 
     def find_warnings(self) -> Iterator[str]:
-        """Describe the ways in which this process can miss failures."""
+        """Describe the ways in which this process can miss failures, and its outdated options."""
+        if replaced := self.options.describe_replaced():
+            yield replaced
         if self.options.warn_if_temporary and is_temporary(self.spool.directory):
             yield (
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "

@@ -54,7 +54,7 @@ class SourceReason(StrEnum):
     INVALID_MESSAGE = "invalid_message", FailureReason.SERIALIZATION_ERROR
     # RabbitMQ
     REJECTED = "rejected", FailureReason.BROKER_DEAD_LETTER
-    EXPIRED = "expired", FailureReason.BROKER_DEAD_LETTER
+    EXPIRED = "expired", FailureReason.BROKER_DEAD_LETTER  # Also a Celery task that a worker received too late.
     MAXLEN = "maxlen", FailureReason.BROKER_DEAD_LETTER
     DELIVERY_LIMIT = "delivery_limit", FailureReason.POISON_REDELIVERY_LOOP
     # Amazon SQS
@@ -73,6 +73,8 @@ class SourceReason(StrEnum):
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
 DEATH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
+EXPIRY_REASONS = (SourceReason.EXPIRED, SourceReason.RETRY_EXPIRED)
+"""The sender's deadline has passed, so policies treat these as the cause `expired`."""
 TIME_LIMIT_REASONS = (SourceReason.SOFT_TIME_LIMIT_EXCEEDED, SourceReason.TIME_LIMIT_EXCEEDED)
 LOST_WORKER_REASONS = (SourceReason.WORKER_LOST, SourceReason.TASK_INTERRUPTED, SourceReason.WORKER_DIED)
 """The task's process or worker was killed or shut down. A time limit or a crash loop is the task's own failure."""

@@ -12,6 +12,7 @@ from django.db import transaction
 from django.db.models import Case, Exists, OuterRef, Q, When, Window
 from django.db.models.functions import RowNumber
 
+from deadletters.client import logged_errors
 from deadletters.client.messaging.routes import MAX_ROUTES
 from deadletters.common.heartbeats import DEFAULT_VISIBILITY_TIMEOUTS, DESCRIPTION_FIELDS
 from deadletters.common.text import escape_controls, excerpt
@@ -62,10 +63,11 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
     **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),
     "fail_on_logged_exception": bool,
-    **dict.fromkeys(
-        ["fail_on_logged_error", "ignore_logged_errors"],
-        lambda patterns: [excerpt(pattern, MAX_TYPE_LENGTH) for pattern in patterns[:MAX_PATTERNS]],
-    ),
+    "logged_errors": lambda option: [
+        [excerpt(pattern, MAX_TYPE_LENGTH), value]
+        for pattern, value in islice(option.items(), MAX_PATTERNS)
+        if isinstance(value, str) and value in logged_errors.REASONS
+    ],
     "checks": lambda names: [_clean(name, 50) for name in names[:MAX_PATTERNS]],
     "is_stopped": bool,
 }
@@ -88,6 +90,10 @@ _SEQUENCE_SQL = "UPDATE deadletters_source_workers SET counts_sequence = %s WHER
 
 def clean_status(status: Mapping[str, Any]) -> dict[str, Any]:
     """Return reported fields of `SourceWorker` as they are stored: truncated, escaped and masked."""
+    status = dict(status)
+    if status.keys() & {"ignore_logged_errors", "fail_on_logged_error"}:
+        lists = status.pop("ignore_logged_errors", []), status.pop("fail_on_logged_error", [])
+        status.setdefault("logged_errors", logged_errors.convert_lists(*lists))
     return {name: _CLEANERS[name](value) for name, value in status.items()}
 
 

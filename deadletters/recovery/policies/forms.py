@@ -15,10 +15,11 @@ from deadletters.base.display.sections import load_section
 from deadletters.base.labels import display_name, get_label, get_title, source_label
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.models import DeadLetter, PolicyMode, RecoveryPolicy
+from deadletters.models.recovery import POLICY_CAUSES
 from deadletters.recovery.policies import known, order, services
 from deadletters.recovery.policies.preview import Preview
 from deadletters.triage.letters.queries.sources import get_source_choices
-from queues.core.outcomes import Cause, FailureReason
+from queues.core.outcomes import FailureReason
 from queues.core.sources import BROKER, SOURCES
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ class PolicyForm(_ModelForm):
             "message_type": _("A name, or a pattern such as “mail.*”. Empty for all."),
             "error_class": _("With its module; no subclasses. Empty for all."),
             "error_code": _("Such as “HTTP 503”. Empty for all."),
-            "cause": _("If this is not set, an automatic policy leaves terminal errors and crashes to a person."),
+            "cause": _("Unless you choose them here, terminal errors, expired tasks and crashes need a person."),
             "max_recoveries": _("The most times that a letter is sent. It is then held for a person."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
         }
@@ -119,8 +120,8 @@ class PolicyForm(_ModelForm):
     def _limit_choices(self) -> None:
         """Offer only the causes and reasons that the source's letters can have, and the values that the form has."""
         cause, reason = self["cause"], self["failure_reason"]
-        causes = [each for each in Cause if each in (*order.list_causes(self.source_name), cause.value())]
-        cause.field.widget.choices = [("", _("Not set")), *((each.value, get_title(each)) for each in causes)]
+        causes = [each for each in POLICY_CAUSES if each in (*order.list_causes(self.source_name), cause.value())]
+        cause.field.widget.choices = [("", _("Not set")), *((each, get_title(each)) for each in causes)]
         reasons = {
             *get_reason_labels(self.source_name),
             *(each for each in FailureReason if f"{each:d}" == str(reason.value())),

@@ -14,6 +14,7 @@ from deadletters.lifecycle.policies.decisions import FailureKind
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.models import DeadLetter, Generation, SourceWorker, TaskCount
 from deadletters.models.letters import TYPE_PREFIX
+from deadletters.models.recovery import EXPIRED_CAUSE
 from deadletters.triage.groups.refingerprint import parse_errors
 from queues.core.outcomes import FailureReason
 from queues.core.sources import BROKER, INBOX
@@ -93,7 +94,7 @@ def get_selectors(letter: DeadLetter) -> dict[str, Any] | None:
     sql = "SELECT deadletters_get_cause(%s, %s::integer, %s) AS cause"
     cause = fetch_all(sql, [letter.cause, letter.failure_reason, letter.source_reason])[0].cause
     # The same error has another reason when a recovery logs it, so the reason only stands in for a missing class.
-    needs_reason = not name and letter.failure_reason in set(FailureReason)
+    needs_reason = not name and cause != EXPIRED_CAUSE and letter.failure_reason in set(FailureReason)
     return {
         "source": INBOX if letter.source_table == BROKER else letter.source_table,
         "message_type": letter.message_type,

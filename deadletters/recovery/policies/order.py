@@ -8,6 +8,7 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.models import PolicyMode, RecoveryPolicy
+from deadletters.models.recovery import EXPIRED_CAUSE, POLICY_CAUSES
 from queues.core.outcomes import Cause
 from queues.core.sources import SOURCES
 
@@ -15,11 +16,11 @@ UNSAVED_ID = 2**63 - 1
 """Identifies a new policy in decisions."""
 
 
-def list_causes(source: str) -> list[Cause]:
+def list_causes(source: str) -> list[str]:
     """Return the causes that the letters of a source can have. "" stands for every source."""
     if source in SOURCES:
         return [cause for cause in Cause if cause != Cause.IMPORTED]
-    return [Cause.IMPORTED, Cause.TERMINAL] if source else list(Cause)
+    return [Cause.IMPORTED, Cause.TERMINAL, EXPIRED_CAUSE] if source else list(POLICY_CAUSES)
 
 
 def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[FailureKind]:

@@ -18,6 +18,7 @@ from deadletters.lifecycle.policies.simulate import SENDING, Effect, PolicyChang
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import Decision, PolicyMode, RecoveryPolicy
+from deadletters.models.recovery import EXPIRED_CAUSE
 from deadletters.recovery.policies import known, order
 from deadletters.recovery.progress import format_duration
 from queues.core.outcomes import Cause
@@ -136,6 +137,8 @@ class Preview:
             yield _("In the built-in queues, each new build adds one recovery.")
         if policy.cause == Cause.TERMINAL:
             yield _("These tasks raised Terminal, to say that another attempt cannot succeed. It sends them anyway.")
+        if policy.cause == EXPIRED_CAUSE:
+            yield _("The senders of these tasks did not want them to run late. It sends them anyway.")
         if policy.error_class or policy.error_code:
             yield _("A letter that fails with another error leaves this policy.")
         if not is_recovery_enabled():

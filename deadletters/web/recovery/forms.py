@@ -61,7 +61,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         label=_("Accept logged errors"),
         help_text=_(
             "A Celery task that logs an error and returns is closed as Unconfirmed instead of failing. "
-            "This accepts any error, even that of an outage. Tasks in fail_on_logged_error still fail."
+            "This accepts any error, even that of an outage. Tasks that logged_errors sets to “all” still fail."
         ),
         required=False,
     )

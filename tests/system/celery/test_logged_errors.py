@@ -83,7 +83,7 @@ def test_a_task_that_only_logged_a_warning_runs_again_after_reopening(deploy):
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", [Setup("prefork", reporting="http"), Setup("threads")], ids=str)
 def test_any_task_that_logs_an_exception_gets_a_letter_unless_it_is_opted_out(deploy, setup):
-    project = Project(deploy, setup, fail_on_logged_exception=True, ignore_logged_errors=["mail.send"])
+    project = Project(deploy, setup, logged_errors={"mail.send": "none"})
     for name in ("mail.send", "log_without_exception", "catch"):
         project.wait_for("task_postrun", task_id := project.send(name))
 
@@ -95,5 +95,5 @@ def test_any_task_that_logs_an_exception_gets_a_letter_unless_it_is_opted_out(de
 
     project.deployment.stop_worker()
     (errors,) = list_logged_errors(letter.source_table)
-    assert (DeadLetter.objects.count(), errors.captures_exceptions, errors.opted_out) == (1, True, ["mail.send"])
+    assert (DeadLetter.objects.count(), errors.option) == (1, {"mail.send": "none"})
     assert [row.task for row in errors.tasks] == ["log_without_exception"]

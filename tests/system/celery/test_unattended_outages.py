@@ -105,7 +105,7 @@ def night(deploy, settings, dashboard_url):
         }
         bootstrap.create_default_alert_rules()
         setup = Setup("prefork", reporting="http")
-        deployment = deploy(setup, fail_on_logged_exception=True, fail_on_logged_error=[])
+        deployment = deploy(setup, logged_errors={})
         deployment.wait_until_ready()
         yield Night(deployment, notifications)
 

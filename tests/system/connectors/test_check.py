@@ -41,7 +41,7 @@ app.conf.update(
     task_default_queue="unread",
     task_protocol=int(os.getenv("PROTOCOL", "2")),
 )
-connect(app, exclude=["*"], fail_on_logged_error=["*"])
+connect(app, exclude=["*"], logged_errors={"*": "all"})
 """
 
 

@@ -32,9 +32,9 @@ from deadletters.contents.errors.fingerprints import compute_fingerprint
 log = logging.Logger("mail")
 log.addHandler(logging.NullHandler())
 
-ANY_ERROR = Options(fail_on_logged_error=["*"])
-EXCEPTIONS = Options(fail_on_logged_exception=True)
-OPTED_OUT = Options(fail_on_logged_exception=True, fail_on_logged_error=["*"], ignore_logged_errors=["*"])
+ANY_ERROR = Options(logged_errors={"*": "all"})
+EXCEPTIONS = Options()
+OPTED_OUT = Options(logged_errors={"*": "none"})
 
 
 @pytest.fixture
@@ -126,8 +126,8 @@ def test_an_error_without_an_exception_is_only_counted_but_confirms_no_recovery(
     assert run(task, capture=EXCEPTIONS, recovery=Recovery("token", "id")).reason == "recovery_logged_error"
 
 
-@pytest.mark.parametrize(("capture", "excluded"), [(Options(), []), (OPTED_OUT, []), (EXCEPTIONS, [OSError])])
-def test_a_logged_exception_makes_no_letter_by_default_or_after_opting_out(run, capture, excluded):
+@pytest.mark.parametrize(("capture", "excluded"), [(OPTED_OUT, []), (EXCEPTIONS, [OSError])])
+def test_a_logged_exception_makes_no_letter_after_opting_out(run, capture, excluded):
     assert run(send, capture=capture, excluded=excluded) == Outcome("SUCCESS", has_logged_error=True)
 
 
@@ -181,7 +181,7 @@ def test_the_last_error_with_an_exception_is_the_failure(run):
     assert failure.detail == {"logger": "mail", "message": "Gave up: slow", "first error": "Cache missed"}
 
 
-@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS, OPTED_OUT, Options()])
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS, OPTED_OUT])
 def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, capture):
     outcome = run(lambda: (report_failure("No recipient"), send()), capture=capture)
 
@@ -208,7 +208,7 @@ def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
     def task():
         log.error("Cannot mail %s", Unprintable())
 
-    assert (run(task, capture=Options()), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
+    assert (run(task, capture=OPTED_OUT), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
     assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
 
 
@@ -308,11 +308,11 @@ def ignore():
 def test_ignore_does_not_hide_the_error(run):
     assert run(ignore).reason == "error_logged"
     assert not run(ignore).has_returned  # So its recovery continues the workflow.
-    assert run(ignore, capture=Options()) == Outcome("IGNORED")
+    assert run(ignore, capture=OPTED_OUT) == Outcome("IGNORED")
 
 
 def test_a_recovery_that_logs_is_not_a_success_even_without_the_option(run):
-    outcome = run(send, capture=Options(), recovery=Recovery("token", "id"))
+    outcome = run(send, capture=OPTED_OUT, recovery=Recovery("token", "id"))
 
     assert (outcome.reason, outcome.has_returned) == ("recovery_logged_error", True)
 
@@ -344,12 +344,6 @@ def test_only_enclosing_blocks_add_their_subjects(run, fail):
             fail()
 
     assert run(task).failure.ids("order") == ("2",)
-
-
-@pytest.mark.parametrize("value", ["mail.*", True, [ValueError]])
-def test_the_option_must_be_a_list_of_names(value):
-    with pytest.raises(ValueError, match="fail_on_logged_error"):
-        Options(fail_on_logged_error=value)
 
 
 @pytest.mark.parametrize("handle", [lambda _: report_failure(), report_failure])

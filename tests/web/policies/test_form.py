@@ -257,7 +257,12 @@ def test_form_offers_the_tasks_and_errors_that_are_not_masked(editor):
 def test_form_offers_only_the_causes_and_reasons_of_the_source(editor):
     response = editor.post()
 
-    assert [option["value"] for option in select(response, "#id_cause option")] == ["", "terminal", "imported"]
+    assert [option["value"] for option in select(response, "#id_cause option")] == [
+        "",
+        "terminal",
+        "imported",
+        "expired",
+    ]
     assert not select(response, "#id_failure_reason [value='8']")
 
 

@@ -106,12 +106,12 @@ def test_search_puts_the_closest_name_first(page, search, first):
 
 
 def test_many_equal_workers_hide_no_routes_or_patterns_of_another(worker):
-    worker.beat(routes={"render": "reports"}, ignore_logged_errors=["render"])
+    worker.beat(routes={"render": "reports"}, logged_errors={"render": "none"})
     for number in range(30):
         create_worker("billing", destinations=[f"private-{number}"], routes={"send": "mail"})
 
     assert task_queues.load_routes(["billing"], ["render"]) == {("billing", "render"): "reports"}
-    assert list_logged_errors("billing")[0].opted_out == ["render"]
+    assert list_logged_errors("billing")[0].option == {"render": "none"}
 
 
 def test_workers_with_other_tasks_hide_no_moved_task(worker):
@@ -125,9 +125,13 @@ def test_workers_with_other_tasks_hide_no_moved_task(worker):
 
 
 def test_page_says_when_patterns_were_left_unread(page, worker):
-    worker.beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1}}, ignore_logged_errors=["mail.*"])
+    worker.beat(
+        counts_sequence=1,
+        task_counts={"mail.send": {"logged_error": 1, "without_exception": 1}},
+        logged_errors={"mail.*": "none"},
+    )
     for number in range(MAX_VARIANTS):
-        create_worker("billing", ignore_logged_errors=[f"task_{number}"])
+        create_worker("billing", logged_errors=[[f"task_{number}", "none"]])
 
     assert select(page.get("/sources/"), "[data-unmatched]")
 
@@ -197,7 +201,7 @@ def test_builds_over_the_limit_are_registered_by_the_next_check(monkeypatch):
 
 def test_tasks_that_could_not_be_compared_in_time_stay_listed(page, worker, monkeypatch):
     monkeypatch.setattr(task_patterns, "MATCH_SECONDS", -1)
-    counts = {name: {"logged_error": 1} for name in ("mail.send", "chat.post")}
+    counts = {name: {"logged_error": 1, "without_exception": 1} for name in ("mail.send", "chat.post")}
     worker.beat(counts_sequence=1, task_counts=counts, ignore_logged_errors=["mail.*", "chat.post"])
 
     response = page.get("/sources/")

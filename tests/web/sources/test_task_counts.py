@@ -20,7 +20,7 @@ from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
 
-LOGGED = {"logged_error": 1}
+LOGGED = {"logged_error": 1, "without_exception": 1}
 
 
 def list_tasks(page):
@@ -36,7 +36,7 @@ def test_each_batch_of_each_worker_counts_once():
         for sequence in (1, 1, 2, 1):
             worker.beat(counts_sequence=sequence, task_counts={"mail": {"succeeded": 3, "newer": "x", **LOGGED}})
 
-    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4, 0)
+    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4, 4)
 
 
 def test_repeated_batch_keeps_its_counts_and_grows_older(monkeypatch):
@@ -55,25 +55,25 @@ def test_repeated_batch_keeps_its_counts_and_grows_older(monkeypatch):
 
 def test_task_is_listed_across_restarts_for_as_long_as_it_is_not_opted_in(page):
     RemoteWorker().beat(counts_sequence=1, task_counts={"mail.send": LOGGED, "pay": {"failed": 1}}, is_stopped=True)
-    RemoteWorker("shipping").beat(fail_on_logged_error=["*"])
+    RemoteWorker("shipping").beat(logged_errors={"*": "all"})
     assert list_tasks(page) == ["mail.send"]
 
     worker = RemoteWorker()
     for is_stopped in (False, True):
-        worker.beat(fail_on_logged_error=["mail.*"], is_stopped=is_stopped)
+        worker.beat(logged_errors={"mail.*": "all"}, is_stopped=is_stopped)
         assert list_tasks(page) == []
 
-    RemoteWorker().beat(fail_on_logged_error=[])
+    RemoteWorker().beat(logged_errors={})
     assert list_tasks(page) == ["mail.send"]
 
 
 @pytest.mark.parametrize("name", ["auth.reset_password", '"]); 1 / 0 #\\', "send[eu]", "*", "<b>\n📧"])
 def test_line_opts_in_exactly_the_task_and_keeps_the_other_patterns(page, name):
-    RemoteWorker().beat(counts_sequence=1, task_counts={name: LOGGED}, fail_on_logged_error=["chat.*"])
+    RemoteWorker().beat(counts_sequence=1, task_counts={name: LOGGED}, logged_errors={"chat.*": "all"})
 
     options = eval(f"dict({copy_option(page)})")
 
-    kept, added = options["fail_on_logged_error"]
+    added, kept = options["logged_errors"]
     assert (kept, fnmatchcase(name, added), fnmatchcase("other", added)) == ("chat.*", True, False)
 
 
@@ -84,7 +84,7 @@ def test_line_for_a_connector_works_in_the_settings(page, settings):
 
     exec(copy_option(page), {"DEADLETTERS": settings.DEADLETTERS})
 
-    assert connector["OPTIONS"] == {"fail_on_logged_error": ["mail.send"]}
+    assert connector["OPTIONS"] == {"logged_errors": {"mail.send": "all"}}
 
 
 def test_worker_without_counts_is_pointed_out(page):
@@ -96,7 +96,9 @@ def test_worker_without_counts_is_pointed_out(page):
 
 
 def test_page_and_api_show_the_most_frequent_tasks_masked(page):
-    counts = {f"task{n}": LOGGED for n in range(MAX_LISTED_TASKS)} | {"z password=hunter2": {"logged_error": 5}}
+    counts = {f"task{n}": LOGGED for n in range(MAX_LISTED_TASKS)} | {
+        "z password=hunter2": {"logged_error": 5, "without_exception": 5}
+    }
     RemoteWorker().beat(counts_sequence=1, task_counts=counts)
 
     response = APIClient("Viewers").get("sources/")
@@ -118,9 +120,10 @@ def test_thousands_of_names_are_bounded_and_hide_no_task_that_logs_errors(page):
 
 def test_extreme_values_are_made_storable(page):
     names = ["", "\x00\ud800", "\\x00\\ud800", "".join(map(chr, range(0x20000, 0x21000)))]
-    counts = {name: {"logged_error": 10**30, "failed": -1} for name in names}
+    counts = {name: {"logged_error": 10**30, "without_exception": 10**30, "failed": -1} for name in names}
 
     RemoteWorker().beat(counts_sequence=10**30, task_counts=counts, fail_on_logged_error=["\x00[z-a]["] * 500)
+    RemoteWorker().beat(logged_errors={"\x00\ud801": "all", "a": "\x00", "b": [], "": None})
     RemoteWorker().beat(counts_sequence=1, task_counts={"old": {"succeeded": 1}}, counts_age=10**400)
 
     assert len(list_tasks(page)) == 3
@@ -138,6 +141,7 @@ def test_invalid_counts_are_refused(sequence, counts):
 
 
 def test_counts_are_deleted_after_a_week_or_with_their_source():
+    RemoteWorker().beat(logged_errors={"\x00\ud801": "all", "a": "\x00", "b": [], "": None})
     RemoteWorker().beat(counts_sequence=1, task_counts={"old": LOGGED, "new": LOGGED})
     TaskCount.objects.filter(task="old").update(hour=F("hour") - timedelta(days=8))
 

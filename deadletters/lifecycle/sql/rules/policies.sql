@@ -28,6 +28,7 @@ $$;
 CREATE FUNCTION deadletters_get_cause(p_cause text, p_reason integer, p_source_reason text) RETURNS text
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN p_source_reason = 'terminal' THEN 'terminal'
+                WHEN p_source_reason IN ({{expiry_reasons}}) THEN 'expired'
                 WHEN p_cause <> '' THEN p_cause
                 WHEN p_reason = {{FailureReason.LEASE_EXPIRED}} THEN 'worker_lost'
                 ELSE 'attempts_exhausted' END

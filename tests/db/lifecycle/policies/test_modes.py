@@ -81,6 +81,19 @@ def test_terminal_error_is_sent_only_by_a_policy_that_names_its_cause(worker, fi
     assert worker.work() == ["a"]
 
 
+@pytest.mark.parametrize("reason", ["expired", "retry_expired"])
+@pytest.mark.parametrize("fields", [{}, {"mode": "repeat"}, {"cause": "imported"}], ids=str)
+def test_expired_task_is_sent_only_by_a_policy_that_names_its_cause(worker, fields, reason):
+    add_policy(**fields)
+    worker.fail_task(source_reason=reason)
+    assert worker.work() == []
+    assert get_decision().decision is Decision.MANUAL
+
+    add_policy(cause="expired")
+
+    assert worker.work() == ["a"]
+
+
 @pytest.mark.parametrize("ending", [{"source_reason": "terminal"}, LOGGED, SOFT_LIMIT], ids=str)
 def test_canary_that_fails_in_a_way_that_the_mode_does_not_cover_is_not_sent_again(worker, ending):
     add_policy()

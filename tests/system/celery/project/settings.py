@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+import tempfile
 from pathlib import Path
 
 from kombu import Exchange, Queue
@@ -16,13 +17,17 @@ NAME = PROJECT["name"]
 DIRECTORY = Path(PROJECT["directory"])
 RELEASE = int(os.environ.get("RELEASE", "1"))
 
+if "READ_ONLY_ROOT" in os.environ:
+    # Python tries each of these for its temporary directory, and root could write to the real ones.
+    tempfile.tempdir, tempfile._candidate_tempdir_list = None, lambda: ["/proc"]
+
 SECRET_KEY = NAME
 USE_TZ = True
 TIME_ZONE = "UTC"
 DATABASES = {"default": PROJECT["database"]}
 INSTALLED_APPS = ["django_celery_results"] if SETUP.backend.startswith("django") else []
 CAPTURE_OPTIONS = {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*", f"{__package__}.tasks.SoldOut"]}
-CAPTURE_OPTIONS["fail_on_logged_error"] = ["mail.*"]
+CAPTURE_OPTIONS["logged_errors"] = {"mail.*": "all", "catch*": "none", "call_eagerly": "none"}
 if SETUP.is_remote:
     CAPTURE_OPTIONS["allow_pickle"] = True
 CAPTURE_OPTIONS |= {name: value for name, value in PROJECT["changes"].items() if name.islower()}
@@ -43,6 +48,8 @@ else:
         "GENERATION": f"{RELEASE}.0",
         "JOURNAL_DIR": DIRECTORY / "journal",
     }
+    if "READ_ONLY_ROOT" in os.environ:
+        del QUEUES["JOURNAL_DIR"]
     _CONNECTOR = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": CAPTURE_OPTIONS}
     DEADLETTERS = {"CONNECTORS": {"celery": _CONNECTOR} if PROJECT["captures"] else {}}
 
