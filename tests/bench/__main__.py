@@ -37,6 +37,7 @@ ON_REQUEST = {
     "celery_memory": "tests.bench.capture.celery_memory",
     "client_capture": "tests.bench.capture.client_capture",
     "client_capture_50ms": "tests.bench.capture.client_capture_50ms",
+    "client_expired": "tests.bench.capture.client_expired",
     "client_failures": "tests.bench.capture.client_failures",
     "client_recovery": "tests.bench.capture.client_recovery",
     "client_memory": "tests.bench.capture.client_memory",

@@ -109,6 +109,10 @@ UNREADABLE_REFUSAL = (
     "The worker can no longer read the message. Restore its serializer in accept_content, or the library or class "
     "that it needs, until the letter is recovered. {}"
 )
+BROKER_EXPIRY_NOTE = (
+    "RabbitMQ drops the tasks that expire before a worker receives them. They get letters only if their queue has a "
+    "dead-letter exchange whose messages are imported."
+)
 _MAX_CACHED_ROUTES = 1_000
 _TIME_LIMITS = {
     "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
@@ -180,6 +184,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     outcome: Outcome | None = None
     end_if_killed: Callable[[], None] | None = None
     """Ends the task if its process or greenlet dies after Celery has terminated or cancelled it."""
+    can_expire = True
     is_interrupted = False
     is_recorded = False
     delivery: Delivery | None = None
@@ -304,7 +309,15 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 state.task_ready(self)
                 self.acknowledge()
             return True
+        # Celery calls a task expired even if it has also been revoked, so ask about revocation first.
+        self.can_expire = False
+        if self.expires and super().revoked():
+            return True
+        self.can_expire = True
         return bool(super().revoked()) or (may_be_redelivered(self.message) and self.apply_death_cap())
+
+    def maybe_expire(self) -> bool:
+        return self.can_expire and bool(super().maybe_expire())
 
     def apply_death_cap(self) -> bool:
         """Look for deliveries of this task that died. Return True if it has therefore been stored and removed."""
@@ -416,14 +429,25 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def send_event(self, type: str, **fields: Any) -> None:  # noqa: A002 - Celery's name
         if type == "task-retried":
             self.end(Outcome(states.RETRY))
-        elif type == "task-revoked" and fields.get("expired") and self.request_dict.get("retries"):
-            failure = Failure(message="The task failed, and its retry expired.")
-            self.end(Outcome(states.FAILURE, failure, SourceReason.RETRY_EXPIRED))
+        elif type == "task-revoked" and fields.get("expired") and (outcome := self.describe_expiry()):
+            self.end(outcome)
             state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
         elif type == "task-revoked" and (self.end_if_killed or not fields.get("terminated")):
             # Celery also reports this if the process dies after an earlier task was terminated in it.
             self.end(Outcome(states.REVOKED))
         super().send_event(type, **fields)
+
+    def describe_expiry(self) -> Outcome | None:
+        """Return the failure of a task that has expired, or None for a run of beat's, which the next run replaces."""
+        if self.request_dict.get("retries"):
+            failure = Failure(message="The task failed, and its retry expired.")
+            return Outcome(states.FAILURE, failure, SourceReason.RETRY_EXPIRED)
+        if is_sent_by_beat(self.message.headers, self.message.properties, self.id):
+            return None
+        has_ttl = self.message.properties.get("expiration") and describe_broker(self.app).startswith("amqp")
+        detail = {"other tasks": BROKER_EXPIRY_NOTE} if has_ttl else {}
+        failure = Failure(message="The task expired before a worker started it.", detail=detail)
+        return Outcome(states.FAILURE, failure, SourceReason.EXPIRED)
 
     def interrupt(self) -> None:
         """End a task that the worker abandons. It is lost if Celery acknowledges it, which gevent's pool also does."""
@@ -495,7 +519,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             is_workflow_sent=self.has_returned and has_later_steps(self.message),
             time_limits=self.find_sender_limits(outcome.reason),
             worker=self.hostname,
-            attempts=self.get_retries() + 1,
+            attempts=0 if outcome.reason is SourceReason.EXPIRED else self.get_retries() + 1,
             warnings=warnings,
             is_acknowledged=self.acknowledged,
             is_rejected=is_rejected and not self.acknowledged,

@@ -106,9 +106,7 @@ class Audit:
         )
 
     def compare_with_control(self, control: Deployment) -> None:
-        # RabbitMQ drops an expired message unless a worker is ready for it, which is a matter of chance.
-        is_rabbitmq = control.setup.is_rabbitmq
-        names = [name for name in self.get_task_ids(control) if not (is_rabbitmq and name.startswith("expired"))]
+        names = list(self.get_task_ids(control))
 
         def compare() -> Problems:
             captured, uncaptured = self.read_histories(self.deployment), self.read_histories(control)

@@ -68,6 +68,7 @@ CONTROL: Limit = (lambda setup: setup.broker != "valkey", "The project has remot
 RESULTS: Limit = (lambda setup: setup.backend not in ("redis", "django"), "It needs a result backend.")
 EXCHANGES: Limit = (lambda setup: setup.broker == "sqs", "SQS has no exchanges.")
 AMQP: Limit = (lambda setup: not setup.is_rabbitmq, "It needs RabbitMQ.")
+NO_TTL: Limit = (lambda setup: setup.is_rabbitmq, "RabbitMQ drops an expired task unless a worker is ready for it.")
 SURVIVAL: Limit = (
     lambda setup: setup.pool == "solo",
     "The error stops a solo worker before it has acknowledged the message, which then stops the next one.",
@@ -133,8 +134,6 @@ case("retry_then_succeed", runs(2, 0, 0))
 case("requeue_once", runs(2, 0, 0))
 case("crash_once", runs(2, 0, 0), needs=(PROCESSES,))
 case("call_eagerly", RUNS_ONCE)
-case("expired", NEVER_RUNS, lambda s: s("fail").set(expires=in_seconds(-60)))
-case("expired_while_waiting", NEVER_RUNS, lambda s: s("fail").set(countdown=1.5, expires=1))
 case("revoked", NEVER_RUNS, send_revoked, needs=(CONTROL,))
 case("terminate", RUNS_ONCE, needs=(PROCESSES, CONTROL))
 
@@ -360,9 +359,15 @@ case(
     needs=(AMQP,),
 )
 
+# Tasks that start too late
+EXPIRES = fails("expired|CardDeclined", runs=(0, 1, 1), reason="expired", has_warning=False)
+case("expired", EXPIRES, lambda s: s("fail").set(expires=in_seconds(-60)), needs=(NO_TTL,))
+case("expired_while_waiting", EXPIRES, lambda s: s("fail").set(countdown=1.5, expires=1), needs=(NO_TTL,))
+case("expired_and_revoked", NEVER_RUNS, lambda s: send_revoked(s).set(expires=in_seconds(-60)), needs=(CONTROL,))
+
 # Errors that a task catches
 LOGS = fails(reason="error_logged", has_warning=True)
-case("caught_without_option", RUNS_ONCE, lambda s: s("catch"))
+case("caught_and_opted_out", RUNS_ONCE, lambda s: s("catch"))
 case("caught_and_reported", fails(reason="failure_reported", has_warning=True), lambda s: s("catch", reports=True))
 case(
     "caught_in_chain",

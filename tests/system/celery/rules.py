@@ -202,7 +202,7 @@ def _compare(
 ) -> Iterator[str]:
     original, recovered = _list_fields(original_message), _list_fields(recovered_message)
     changes = dict(RECOVERY_CHANGES)
-    if not expected.runs[0]:  # Only a task that has started is known to have a valid ETA in the past.
+    if not expected.runs[0] and expected.reason != "expired":  # Other tasks have a valid ETA in the past.
         changes["headers.eta"] = None
     if not expected.has_own_limits:
         del changes["headers.timelimit"]

@@ -10,7 +10,7 @@ import sys
 from typing import Any
 
 import redis
-from celery import Signature, chord
+from celery import Signature, beat, chord, signals
 
 from tests.system.celery.cases import CASES, Case, get_task_id
 from tests.system.celery.project import settings
@@ -75,6 +75,17 @@ def send(names: list[str]) -> None:
 
 def send_task(name: str, task_id: str, options: dict[str, Any]) -> None:
     app.signature(name, task_id=task_id, **options).apply_async()
+
+
+def send_backlog(name: str, count: int, options: dict[str, Any]) -> None:
+    for number in range(count):
+        app.signature(name, [number], task_id=f"{name}-{number}", **options).apply_async()
+
+
+def send_as_beat(name: str, task_id: str, options: dict[str, Any]) -> None:
+    service = beat.Service(app, scheduler_cls=beat.Scheduler)
+    signals.beat_init.send(sender=service)
+    service.scheduler.apply_entry(beat.ScheduleEntry(name, name, schedule=60, options={"task_id": task_id, **options}))
 
 
 def send_chord(prefix: str, is_chained: bool, name: str = "fail") -> None:
