@@ -242,7 +242,7 @@ class RabbitMQConnector(BrokerConnector):
 
     label = "RabbitMQ"
     reason_labels = {
-        FailureReason.BROKER_DEAD_LETTER: "Rejected, expired or queue full",
+        FailureReason.BROKER_DEAD_LETTER: "Rejected or queue full",
         FailureReason.POISON_REDELIVERY_LOOP: "Delivery limit reached",
         FailureReason.SERIALIZATION_ERROR: "Invalid message",
     }
