@@ -282,7 +282,7 @@ class Connector:
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
-            its receipt arrives or times out. Otherwise it becomes Redelivered (unconfirmed) immediately.
+            its receipt arrives or times out. Otherwise it becomes Unconfirmed immediately.
     """
 
     label: ClassVar[str] = ""

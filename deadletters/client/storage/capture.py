@@ -156,7 +156,7 @@ class Options:
         advice = f"Set logged_errors={self.merged_logged_errors!r} instead."
         if not self.merged_logged_errors:
             advice = "Logged exceptions now give letters by default, so logged_errors need not be set."
-        return f"Remove {' and '.join(names)} from the options, because a later version will refuse that. {advice}"
+        return f"Remove {' and '.join(names)} from the options, which a later version will refuse. {advice}"
 
     def _check_exclude(self) -> None:
         if not isinstance(self.exclude, list | tuple):
