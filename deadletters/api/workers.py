@@ -35,11 +35,11 @@ from rest_framework.serializers import (
 from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
-from deadletters.base.requests import WAS_QUEUED, WAS_REFUSED, check_body
+from deadletters.base.requests import SENDER, WAS_QUEUED, WAS_REFUSED, check_body
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
-from deadletters.connectors.celery.heartbeats import save_heartbeat
+from deadletters.connectors.celery.heartbeats import TooManyWorkers, save_heartbeat
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
@@ -75,7 +75,9 @@ class SourceAuthentication(BaseAuthentication):
     def authenticate(self, request: Request) -> Any:
         scheme, _space, token = get_authorization_header(request).decode("latin-1").partition(" ")
         if scheme.lower() == "bearer" and (source := tokens.authenticate(token.strip())):
+            request.META[SENDER] = f"source {source.name}"
             return AnonymousUser(), source
+        request.META[SENDER] = ""
         raise AuthenticationFailed(_("This URL needs a valid token of a source, from the Sources page."))
 
 
@@ -131,6 +133,9 @@ class WorkerEndpoint(Endpoint):
         if isinstance(exc, throttle.TooFrequent):
             message = _("This worker makes requests too often. Send this one again later.")
             return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "too_frequent", message, seconds=1)
+        if isinstance(exc, TooManyWorkers):
+            message = _("This source has too many workers, or they have too many queues. Divide it into several.")
+            return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "too_many_workers", message, seconds=20)
         if isinstance(exc, versions.ClientTooOld):
             return error_response(HTTPStatus.UPGRADE_REQUIRED, "client_too_old", versions.ADVICE)
         return super().handle_exception(exc)

@@ -21,8 +21,8 @@ WAS_QUEUED = "deadletters.was_queued"
 """A key in `request.META`: the stand-alone web server has read the body, and limits the threads of its sender."""
 WAS_REFUSED = "deadletters.was_refused"
 """A key in `request.META`: the stand-alone web server could not serve earlier requests with the same credentials."""
-IS_AUTHENTICATED = "deadletters.is_authenticated"
-"""A key in `request.META` that tells the stand-alone web server whether the request's credentials were valid."""
+SENDER = "deadletters.sender"
+"""A key in `request.META` for the stand-alone web server: "user ID", "source NAME", "metrics", or "" for nobody."""
 
 _ADDRESS_WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 

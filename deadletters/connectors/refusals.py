@@ -43,6 +43,8 @@ WITH queues AS MATERIALIZED (
       FROM (SELECT source, build, destinations, min(first_seen_at) AS first_seen_at FROM deadletters_source_workers
              WHERE source <> ALL (%(except)s::text[]) AND {IS_LIVE_SQL} GROUP BY 1, 2, 3) w,
            unnest(w.destinations) AS destination
+     WHERE destination IN (SELECT h.destination FROM wh_dead_letters h
+                            WHERE h.recovery_status = {HELD} AND h.hold_reason = 'needs_build')
      GROUP BY 1, 2
 )
 SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build

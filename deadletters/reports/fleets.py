@@ -14,20 +14,31 @@ from queues.db import Row, fetch_all
 
 MAX_LISTED = 20
 """The most rows in each of a source's lists."""
+MAX_EXPANDED = 3_000
+"""How many queues, and how many warnings, are read from a source's workers. Workers that are alike count once."""
 
 # Workers that are alike are combined before their queues are expanded. Those that share a spool report the same
 # records, which count once. Celery's worker_direct gives each worker a queue whose name ends in ".dq2".
+# The shortest lists of queues are expanded first. The workers with the others are listed without a queue.
 # Each build gets a row before any gets a second, because one worker on an old build keeps letters waiting.
 _GROUPS_SQL = f"""
 WITH alike AS (
-    SELECT source, build, destinations,
+    SELECT source, build, array_replace(destinations, name || '.dq2', '*.dq2') AS destinations,
            CASE WHEN spooled > 0 THEN coalesce(nullif(spool_id, ''), id::text) END AS spool,
            count(*) AS workers, min(name) AS name, max(spooled) AS spooled, max(last_seen_at) AS last_seen_at
       FROM deadletters_source_workers WHERE source = ANY (%(sources)s) AND {IS_LIVE_SQL} GROUP BY 1, 2, 3, 4
+), counted AS (
+    SELECT *, sum(cardinality(destinations)) OVER (
+               PARTITION BY source ORDER BY cardinality(destinations), spooled DESC, workers DESC, name
+               ROWS UNBOUNDED PRECEDING
+           ) <= %(expanded)s AS is_expanded
+      FROM alike
 ), spools AS (
-    SELECT source, build, CASE WHEN queue LIKE '%%.dq2' THEN '*.dq2' ELSE coalesce(queue, '') END AS queue, spool,
+    SELECT source, build, CASE WHEN queue LIKE '%%.dq2' THEN '*.dq2' ELSE coalesce(queue, '') END COLLATE "C" AS queue,
+           spool,
            sum(workers) AS workers, min(name) AS name, max(spooled) AS spooled, max(last_seen_at) AS last_seen_at
-      FROM alike LEFT JOIN unnest(destinations) AS queue ON true GROUP BY 1, 2, 3, 4
+      FROM counted LEFT JOIN unnest(CASE WHEN is_expanded THEN destinations END) AS queue ON true
+     GROUP BY 1, 2, 3, 4
 ), groups AS (
     SELECT source, build, queue, sum(workers)::bigint AS workers, min(name) AS name, sum(spooled) AS spooled,
            max(last_seen_at) AS last_seen_at,
@@ -44,13 +55,16 @@ SELECT * FROM numbered WHERE number <= %(limit)s ORDER BY workers DESC, build, q
 
 _WARNINGS_SQL = f"""
 WITH alike AS (
-    SELECT source, warnings, count(*) AS workers, min(name) AS name FROM deadletters_source_workers
-     WHERE source = ANY (%(sources)s) AND {IS_LIVE_SQL} GROUP BY 1, 2
+    SELECT source, warnings, count(*) AS workers, min(name) AS name,
+           sum(cardinality(warnings)) OVER (
+               PARTITION BY source ORDER BY count(*) DESC, min(id) ROWS UNBOUNDED PRECEDING
+           ) <= %(expanded)s AS is_expanded
+      FROM deadletters_source_workers WHERE source = ANY (%(sources)s) AND {IS_LIVE_SQL} GROUP BY 1, 2
 ), texts AS (
     SELECT source, text, sum(workers)::bigint AS workers, min(name) AS name,
            count(*) OVER (PARTITION BY source) AS total,
            row_number() OVER (PARTITION BY source ORDER BY sum(workers) DESC, text) AS number
-      FROM alike, LATERAL (SELECT DISTINCT unnest(warnings) AS text) w GROUP BY 1, 2
+      FROM alike, LATERAL (SELECT DISTINCT unnest(warnings) AS text) w WHERE is_expanded GROUP BY 1, 2
 )
 SELECT * FROM texts WHERE number <= %(limit)s ORDER BY number
 """  # noqa: S608 - built from constants
@@ -79,7 +93,7 @@ def describe_fleets(sources: Sequence[str], search: str = "") -> Mapping[str, Fl
         fleets[worker.source].workers.append(worker)
     if search:
         return fleets
-    params = {"sources": list(sources), "limit": MAX_LISTED}
+    params = {"sources": list(sources), "limit": MAX_LISTED, "expanded": MAX_EXPANDED}
     for group in fetch_all(_GROUPS_SQL, params):
         fleets[group.source].groups.append(group)
     for warning in fetch_all(_WARNINGS_SQL, params):

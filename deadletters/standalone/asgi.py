@@ -1,4 +1,4 @@
-"""The entry point of `deadletters web`. Workers and operators have separate threads, so neither blocks the other."""
+"""The entry point of `deadletters web`. Programs and browsers have separate threads, so neither blocks the other."""
 
 from deadletters.standalone.wsgi import application as wsgi_application  # isort: skip (It sets up Django.)
 
@@ -6,12 +6,11 @@ from django.conf import settings
 
 from deadletters.api.workers import RECORD_OVERHEAD_BYTES
 from deadletters.conf import conf
-from deadletters.standalone.gateway import Message, Pool, Receive, Send
+from deadletters.standalone.gateway import Message, Pool, Receive, Send, is_from_program
 from queues.conf import conf as queues_conf
 
 PAGE_THREADS = max(conf().web_threads // 3, 1)
 WORKER_THREADS = max(conf().web_threads - PAGE_THREADS, 1)
-WORKER_PATH = "/api/v1/worker/"
 
 # Bodies are read before authentication. The views have their own limits within these, and explain them better.
 MAX_PAGE_BODY_BYTES = 4 * settings.DATA_UPLOAD_MAX_MEMORY_SIZE
@@ -27,5 +26,5 @@ _probes = {path: Pool(wsgi_application, threads=1, max_body_bytes=0) for path in
 
 async def application(scope: Message, receive: Receive, send: Send) -> None:
     """Handle an HTTP request."""
-    pool = _workers if scope["path"].startswith(WORKER_PATH) else _probes.get(scope["path"], _pages)
+    pool = _probes.get(scope["path"], _workers if is_from_program(scope) else _pages)
     await pool(scope, receive, send)

@@ -7,22 +7,24 @@ the event loop does all the waiting for clients, and complete requests go to one
 
 import asyncio
 import sys
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from hashlib import sha256
 from http import HTTPStatus
 from io import BytesIO
 from typing import Any, TypeVar
 from urllib.parse import unquote_to_bytes
 from wsgiref.types import WSGIApplication, WSGIEnvironment
 
+from django.conf import settings
 from django.db import close_old_connections, connections
-from django.http import HttpResponse
+from django.http import HttpResponse, parse_cookie
 from django.utils.translation import gettext as _
 
 from deadletters.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
-from deadletters.base.requests import IS_AUTHENTICATED, WAS_QUEUED, WAS_REFUSED, read_client_address
+from deadletters.base.requests import SENDER, WAS_QUEUED, WAS_REFUSED, read_client_address
 from deadletters.connectors.remote.batches import can_wait
 from deadletters.standalone.fair_queue import FairQueue, Overloaded
 
@@ -31,6 +33,7 @@ Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 
+API_PATH = "/api/v1/"
 BODY_SECONDS = 5
 """A body has this long to arrive, and one more second for each `MIN_BYTES_PER_SECOND` that have arrived."""
 MIN_BYTES_PER_SECOND = 10_000
@@ -42,7 +45,8 @@ RESPONSE_PART_BYTES = 64 * 1024
 STALLED_DOWNLOAD_SECONDS = 300
 YIELD_SECONDS = 0.5
 """How long an upload of failures waits for pages, which compete with it for the GIL after each query."""
-MAX_VERIFIED_SENDERS = 1000
+MAX_CREDENTIALS = 10_000
+MAX_CREDENTIALS_PER_SENDER = 100
 IDLE_SECONDS = 60
 """After this, an unused thread closes its database connection. Django would do so only in the next request."""
 
@@ -113,6 +117,32 @@ class Allowance:
             del self.used[sender]
 
 
+class Senders:
+    """Remembers whose credentials Django has accepted, because a request is queued before it is authenticated."""
+
+    def __init__(self) -> None:
+        self.names: dict[bytes, str] = {}
+
+    def get(self, credential: str) -> str:
+        """Return the name of the credential's owner, or "" if it is unknown."""
+        return self.names.get(sha256(credential.encode()).digest(), "")
+
+    def set(self, credential: str, name: str) -> None:
+        """Record the owner, or "" for none. A sender with many credentials displaces only its own."""
+        if not credential or name == self.get(credential):
+            return
+        digest = sha256(credential.encode()).digest()
+        if not name:
+            del self.names[digest]
+            return
+        own = [known for known, owner in self.names.items() if owner == name]
+        if len(own) >= MAX_CREDENTIALS_PER_SENDER:
+            del self.names[own[0]]
+        elif len(self.names) >= MAX_CREDENTIALS:
+            del self.names[next(iter(self.names))]
+        self.names[digest] = name
+
+
 class Pool:
     """An ASGI application that runs a WSGI application in its own threads.
 
@@ -120,9 +150,9 @@ class Pool:
         application: The WSGI application.
         threads: The most threads. Each keeps a database connection.
         max_body_bytes: A longer body is refused with status 413.
-        needs_token: Whether status 200 proves that a token is valid. If so, all unverified senders together get one
-            sender's share of the threads and memory. Otherwise those at each address get one.
-        yields_to: A pool for whose requests an upload of failures waits, for up to `YIELD_SECONDS`.
+        needs_token: Whether senders are known by their tokens, rather than their sessions. All unknown tokens together
+            get one sender's share of the threads and memory. The unknown sessions at each address get one.
+        yields_to: A pool for whose requests an upload of failures, or a user's request, waits up to `YIELD_SECONDS`.
     """
 
     def __init__(
@@ -138,9 +168,9 @@ class Pool:
         self.application = application
         self.max_body_bytes = max_body_bytes
         self.threads = Threads(threads)
-        self.refused_senders: deque[str] = deque(maxlen=100)
+        self.refused_senders: set[str] = set()
         self.needs_token = needs_token
-        self.verified_senders: deque[str] = deque(maxlen=MAX_VERIFIED_SENDERS)
+        self.senders = Senders()
         self.memory = Allowance(MAX_BUFFERED_BYTES)
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
@@ -151,7 +181,7 @@ class Pool:
             status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
             await _send_error(send, error_response(status, "too_large", _("The request is too large.")))
             return
-        sender = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
+        sender = self.senders.get(self._read_credential(environ))
         body = _Body(self.memory, self._get_share(sender, environ))
         try:
             await body.read(receive, length)
@@ -161,10 +191,9 @@ class Pool:
                 message = _("The body did not arrive in time. Send the request again.")
                 await _send_error(send, error_response(HTTPStatus.REQUEST_TIMEOUT, "request_timeout", message))
             else:
-                if sender in self.refused_senders:
-                    self.refused_senders.remove(sender)
-                    environ[WAS_REFUSED] = True
-                elif self.needs_token and sender not in self.verified_senders:  # This process has just started.
+                # A valid token is unknown if this process has just started.
+                if sender in self.refused_senders or (self.needs_token and not sender):
+                    self.refused_senders.discard(sender)
                     environ[WAS_REFUSED] = True
                 body.file.seek(0)
                 await self._respond(environ | {"wsgi.input": body.file, WAS_QUEUED: True}, sender, receive, send)
@@ -173,23 +202,24 @@ class Pool:
         finally:
             body.discard()
 
+    def _read_credential(self, environ: WSGIEnvironment) -> str:
+        return _read_token(environ) if self.needs_token else _read_session_key(environ)
+
     def _get_share(self, sender: str, environ: WSGIEnvironment) -> str:
         """Return the key under which a sender's threads and memory are counted."""
-        if sender in self.verified_senders:
-            return sender
         # Without the address, an anonymous flood would use up the sign-in page's share.
-        return "unverified" if self.needs_token else f"unverified at {read_client_address(environ)}"
+        return sender or ("unknown" if self.needs_token else f"unknown at {read_client_address(environ)}")
 
-    def _record_response(self, sender: str, status: int, environ: WSGIEnvironment) -> None:
-        is_valid = status == HTTPStatus.OK if self.needs_token else environ.get(IS_AUTHENTICATED)
-        if is_valid and sender not in self.verified_senders:
-            self.verified_senders.append(sender)
+    def _record_response(self, status: int, environ: WSGIEnvironment) -> None:
+        credential = self._read_credential(environ)
+        if SENDER in environ:
+            self.senders.set(credential, environ[SENDER])
         if status == HTTPStatus.SERVICE_UNAVAILABLE:  # Without a database connection, the view could not record it.
-            self._record_refusal(sender)
+            self._record_refusal(self.senders.get(credential))
 
     def _record_refusal(self, sender: str) -> None:
-        if sender not in self.refused_senders:
-            self.refused_senders.append(sender)
+        if sender:
+            self.refused_senders.add(sender)
 
     async def _refuse(self, sender: str, send: Send) -> None:
         self._record_refusal(sender)
@@ -200,12 +230,13 @@ class Pool:
         """Take a thread for one part of the response at a time, so that a slow download holds none."""
         start: Message = {"type": "http.response.start"}
         parts = _run(self.application, environ, start)
-        may_wait = can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
+        is_user = sender.startswith("user ")
+        may_wait = is_user or can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
         pages = self.yields_to.threads if may_wait and self.yields_to else None
         # A source's failures have their own queue, so that its heartbeats and running tasks do not wait behind them.
-        queue = self._get_share(sender, environ), may_wait
+        queue = self._get_share(sender, environ), bool(sender) and may_wait
         part = await self.threads.run(lambda: next(parts), queue, yields_to=pages)
-        self._record_response(sender, start["status"], environ)
+        self._record_response(start["status"], environ)
         await send(start)
         await send(part)
         if not part["more_body"]:
@@ -259,6 +290,23 @@ class _Body:
         self.file.close()
         self.memory.add(self.sender, -self.counted)
         self.counted = 0
+
+
+def is_from_program(scope: Message) -> bool:
+    """Return True if a request is for the API, or has only a token. A proxy may add one to a browser's requests."""
+    environ = _build_environ(scope)
+    return scope["path"].startswith(API_PATH) or bool(_read_token(environ) and not _read_session_key(environ))
+
+
+def _read_token(environ: WSGIEnvironment) -> str:
+    """Return a request's bearer token, or "". Every spelling that a view accepts gives the same result."""
+    words: list[str] = environ.get("HTTP_AUTHORIZATION", "").split()
+    return " ".join(words[1:]) if words and words[0].lower() == "bearer" else ""
+
+
+def _read_session_key(environ: WSGIEnvironment) -> str:
+    """Return the session key that Django will read from a request's cookies, or ""."""
+    return parse_cookie(environ.get("HTTP_COOKIE", "")).get(settings.SESSION_COOKIE_NAME, "")
 
 
 def _build_environ(scope: Message) -> WSGIEnvironment:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from django.http import HttpRequest, HttpResponse
 from django.urls import resolve
 
-from deadletters.base.requests import IS_AUTHENTICATED
+from deadletters.base.requests import SENDER
 
 PATHS = [f"/api/v1/worker/{name}/" for name in ("heartbeats", "claims", "records")]
 
@@ -26,7 +26,7 @@ class WorkerMiddleware:
 
 
 class AuthenticatedSenderMiddleware:
-    """Tells the gateway which sessions and API tokens are valid. Only those get a queue of their own.
+    """Tells the gateway whose session or API token a request has. Each user gets one queue.
 
     It must follow `SessionPolicyMiddleware`, which loads the user within a timeout.
     """
@@ -36,5 +36,6 @@ class AuthenticatedSenderMiddleware:
 
     def __call__(self, request: HttpRequest) -> HttpResponse:
         response = self.get_response(request)
-        request.META[IS_AUTHENTICATED] = request.user.is_authenticated  # The API sets the user in its views.
+        user = request.user  # The API sets the user in its views.
+        request.META.setdefault(SENDER, f"user {user.pk}" if user.is_authenticated else "")
         return response

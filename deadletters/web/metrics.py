@@ -10,6 +10,7 @@ from django.views.decorators.http import require_safe
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
 from deadletters.base import permissions
+from deadletters.base.requests import SENDER
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.reports.metrics import DatabaseCollector
@@ -22,7 +23,9 @@ def metrics(request: HttpRequest) -> HttpResponse:
     """Return the metrics to a client with the bearer token METRICS_TOKEN, or to a user with the view permission."""
     token = conf().metrics_token
     has_token = token and constant_time_compare(request.headers.get("Authorization", ""), f"Bearer {token}")
-    if not has_token and not request.user.has_perm(permissions.VIEW):
+    if has_token:
+        request.META[SENDER] = "metrics"
+    elif not request.user.has_perm(permissions.VIEW):
         return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})
     with statement_timeout(conf().page_timeout_seconds):
         return HttpResponse(generate_latest(DatabaseCollector()), content_type=CONTENT_TYPE_LATEST)

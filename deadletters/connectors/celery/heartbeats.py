@@ -37,12 +37,20 @@ MAX_PRUNED = 1_000
 MAX_DESTINATIONS = 1_000
 MAX_BROKERS = 50
 MAX_PATTERNS = 200
+MAX_WORKERS = 20_000
+"""How many workers a source can have, besides those that have gone."""
+MAX_QUEUE_BYTES = 8 * 1024 * 1024
+"""The most that the `destinations` of those workers can take together. Each name counts 32 bytes more."""
 
 TRANSIT_SECONDS = 5
 """Added to the age of counts, for the request's journey and for a worker's clock that is slightly behind."""
 
 _MAX_COUNT = 10**12  # The sum over a source's workers still fits a bigint.
 _MAX_SEQUENCE = 10**15
+
+
+class TooManyWorkers(Exception):
+    """A new or changed worker would take its source beyond `MAX_WORKERS` or `MAX_QUEUE_BYTES`."""
 
 
 def _clean(text: str, limit: int = 1_000) -> str:
@@ -85,6 +93,10 @@ UPDATE deadletters_source_workers
  WHERE source = %(source)s AND worker_id = %(worker_id)s AND (description_digest = %(digest)s) IS NOT FALSE
 RETURNING coalesce(counts_sequence, -1)
 """
+_IS_FULL_SQL = """
+SELECT count(*) > %s OR sum(octet_length(array_to_string(destinations, '')) + 32 * cardinality(destinations)) > %s
+  FROM deadletters_source_workers WHERE source = %s AND NOT is_stopped AND last_seen_at > statement_timestamp() - %s
+"""
 _SEQUENCE_SQL = "UPDATE deadletters_source_workers SET counts_sequence = %s WHERE source = %s AND worker_id = %s"
 
 
@@ -109,6 +121,9 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
 
     Returns:
         The `description_id`, if there is one. If a given one is out of date, nothing is saved and this returns None.
+
+    Raises:
+        TooManyWorkers: The heartbeat was not saved.
     """
     description = {name: status[name] for name in DESCRIPTION_FIELDS if name in status}
     description_id = _hash(description) if description else status.get("description_id")
@@ -127,6 +142,8 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
             values, source=source, worker_id=worker_id
         )
         last_sequence = fetch_value(_UPDATE_SQL, params)
+        if fetch_value(_IS_FULL_SQL, [MAX_WORKERS, MAX_QUEUE_BYTES, source, GONE_AFTER]):
+            raise TooManyWorkers
         if is_new and worker.pk % PRUNE_EVERY == 0:
             _prune_workers()
 

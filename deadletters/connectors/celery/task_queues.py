@@ -53,12 +53,13 @@ SELECT source, queue
 
 # Takes one worker of each kind before a second of any, so that a large fleet hides no queue and no odd worker. A queue
 # with one consumer and no route is that worker's private one, and does not make it a kind of its own.
+# Only the first 50 queues of a worker are compared.
 _SAMPLE_SQL = f"""
 WITH consumers AS (
     SELECT id, brokers, checks, spool_id <> '' AS has_spool, cardinality(warnings) AS warnings,
            cardinality(destinations) AS queues,
            CASE WHEN count(*) OVER (PARTITION BY queue) > 1 OR queue = ANY (%(routed)s::text[]) THEN queue END AS queue
-      FROM deadletters_source_workers LEFT JOIN unnest(destinations) AS queue ON true
+      FROM deadletters_source_workers LEFT JOIN unnest(destinations[:50]) AS queue ON true
      WHERE source = %(source)s AND {IS_LIVE_SQL}
 ), numbered AS (
     SELECT id, row_number() OVER (PARTITION BY queue, queues, brokers, checks, has_spool, warnings

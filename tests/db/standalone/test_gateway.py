@@ -4,12 +4,15 @@ import asyncio
 import logging
 import threading
 from functools import partial
+from urllib.parse import quote
 
 import pytest
 from django.db import connection
 
-from deadletters.base.requests import IS_AUTHENTICATED, WAS_REFUSED
+from deadletters.api.tokens import create_token
+from deadletters.base.requests import SENDER, WAS_REFUSED
 from deadletters.standalone import fair_queue, gateway
+from tests.support.protocol import RemoteWorker
 from tests.support.workers import eventually
 
 pytestmark = pytest.mark.django_db
@@ -17,20 +20,25 @@ pytestmark = pytest.mark.django_db
 PART = b"x" * gateway.RESPONSE_PART_BYTES
 
 
+def build_scope(path, headers):
+    return {
+        "method": "POST",
+        "path": path,
+        "raw_path": quote(path).encode(),
+        "query_string": b"",
+        "http_version": "1.1",
+        "scheme": "http",
+        "server": ("127.0.0.1", 80),
+        "client": ("127.0.0.1", 1),
+        "headers": headers,
+    }
+
+
 class Request:
     """The client's side of a request. It accepts one message of the response before it must read."""
 
     def __init__(self, pool, *, length=0, headers=()):
-        scope = {
-            "method": "POST",
-            "raw_path": b"/caf%C3%A9",
-            "query_string": b"",
-            "http_version": "1.1",
-            "scheme": "http",
-            "server": ("127.0.0.1", 80),
-            "client": ("127.0.0.1", 1),
-            "headers": [(b"content-length", b"%d" % length), *headers],
-        }
+        scope = build_scope("/café", [(b"content-length", b"%d" % length), *headers])
         self.sent, self.received = asyncio.Queue(), asyncio.Queue(1)
         self.task = asyncio.create_task(pool(scope, self.receive, self.received.put))
 
@@ -51,12 +59,16 @@ class Request:
         return start["status"], b"".join(part["body"] for part in parts)
 
 
-def create_pool(get_chunks, threads=1):
+def bearer(token):
+    return [(b"authorization", b"Bearer " + token)]
+
+
+def create_pool(get_chunks, threads=1, **options):
     def application(environ, start_response):
         start_response("200 OK", [])
         yield from get_chunks(environ)
 
-    return gateway.Pool(application, threads=threads, max_body_bytes=10 * len(PART))
+    return gateway.Pool(application, threads=threads, max_body_bytes=10 * len(PART), **options)
 
 
 def test_large_body_delays_only_other_large_bodies_of_its_sender(monkeypatch):
@@ -67,21 +79,22 @@ def test_large_body_delays_only_other_large_bodies_of_its_sender(monkeypatch):
         notices.append(WAS_REFUSED in environ)
         yield environ["wsgi.input"].read()
 
-    pool, large = create_pool(echo), 2 * PART
-    pool.verified_senders.append("other")
+    pool, large = create_pool(echo, needs_token=True), 2 * PART
+    pool.senders.set("own", "source own")
+    pool.senders.set("other", "source other")
 
-    async def post(body, **options):
-        request = Request(pool, length=len(body), **options)
+    async def post(body, token=b"own"):
+        request = Request(pool, length=len(body), headers=bearer(token))
         await request.write(body)
         status, _body = await request.read()
         return status
 
     async def check():
-        first = Request(pool, length=len(large) + 1)
+        first = Request(pool, length=len(large) + 1, headers=bearer(b"own"))
         await first.write(large)
         assert await post(large) == 429
         assert await post(b"small") == 200
-        assert await post(large, headers=[(b"authorization", b"other")]) == 200
+        assert await post(large, b"other") == 200
         await first.write(b"!")
         assert await first.read() == (200, large + b"!")
         assert await post(large) == 200
@@ -99,15 +112,16 @@ def test_herd_is_queued_within_bounds_and_delays_no_heartbeat_or_other_source(mo
     failure, unlocked = b'{"kind": "failure"}', threading.Event()
 
     def store(environ):
-        if (environ["HTTP_AUTHORIZATION"], environ["wsgi.input"].read()) == ("noisy", failure):
+        if (environ["HTTP_AUTHORIZATION"], environ["wsgi.input"].read()) == ("Bearer noisy", failure):
             unlocked.wait()
         return []
 
-    pool = create_pool(store, threads=5)
-    pool.verified_senders.extend(["noisy", "quiet"])
+    pool = create_pool(store, threads=5, needs_token=True)
+    pool.senders.set("noisy", "source noisy")
+    pool.senders.set("quiet", "source quiet")
 
     async def post(token, body):
-        request = Request(pool, length=len(body), headers=[(b"authorization", token)])
+        request = Request(pool, length=len(body), headers=bearer(token))
         await request.write(body)
         status, _body = await request.read()
         return status
@@ -275,7 +289,8 @@ def test_invented_tokens_have_one_share_between_them(monkeypatch, body):
     unlocked = threading.Event()
 
     def application(environ, start_response):
-        is_valid = environ["HTTP_AUTHORIZATION"] == "valid"
+        is_valid = environ["HTTP_AUTHORIZATION"] == "Bearer valid"
+        environ[SENDER] = "source valid" if is_valid else ""
         if not is_valid:
             unlocked.wait()
         start_response("200 OK" if is_valid else "401 Unauthorized", [])
@@ -284,7 +299,7 @@ def test_invented_tokens_have_one_share_between_them(monkeypatch, body):
     pool = gateway.Pool(application, threads=5, max_body_bytes=len(body), needs_token=True)
 
     async def post(token):
-        request = Request(pool, length=len(body), headers=[(b"authorization", token)])
+        request = Request(pool, length=len(body), headers=bearer(token))
         await request.write(body)
         return request
 
@@ -322,12 +337,12 @@ def test_invented_credentials_do_not_crowd_out_an_operator_at_the_same_address(h
     unlocked = threading.Event()
 
     def render(environ):
-        environ[IS_AUTHENTICATED] = environ.get("HTTP_COOKIE") == "operator"
-        if not environ[IS_AUTHENTICATED]:
+        environ[SENDER] = "user 1" if environ.get("HTTP_COOKIE") == "sessionid=operator" else ""
+        if not environ[SENDER]:
             unlocked.wait()
         return []
 
-    pool, session = create_pool(render, threads=5), [(b"cookie", b"operator")]
+    pool, session = create_pool(render, threads=5), [(b"cookie", b"sessionid=operator")]
 
     async def check():
         await Request(pool, headers=session).read()
@@ -347,6 +362,7 @@ def test_first_request_after_a_start_or_a_database_error_reports_that_workers_we
 
     def application(environ, start_response):
         notices.append(WAS_REFUSED in environ)
+        environ[SENDER] = "source valid"
         start_response(statuses.pop(0), [])
         yield b""
 
@@ -354,7 +370,7 @@ def test_first_request_after_a_start_or_a_database_error_reports_that_workers_we
 
     async def check():
         while statuses:
-            await Request(pool, headers=[(b"authorization", b"valid")]).read()
+            await Request(pool, headers=bearer(b"valid")).read()
 
     asyncio.run(check())
     assert notices == [True, False, False, True, False]
@@ -365,4 +381,91 @@ def test_django_tells_the_gateway_whether_the_credentials_are_valid(client, admi
     if is_signed_in:
         client.force_login(admin_user)
 
-    assert client.get("/letters/").wsgi_request.META[IS_AUTHENTICATED] == is_signed_in
+    assert client.get("/letters/").wsgi_request.META[SENDER] == (f"user {admin_user.pk}" if is_signed_in else "")
+
+
+def test_django_names_the_source_of_a_token(client):
+    headers = {"Authorization": f"bearer   {RemoteWorker().token}"}
+
+    response = client.post("/api/v1/worker/heartbeats/", {}, content_type="application/json", headers=headers)
+
+    assert response.wsgi_request.META[SENDER] == "source billing"
+
+
+def test_django_names_the_user_of_a_token(client, admin_user):
+    headers = {"Authorization": f"Bearer {create_token(user=admin_user, owner=admin_user, days=1)['token']}"}
+
+    assert client.get("/api/v1/sources/", headers=headers).wsgi_request.META[SENDER] == f"user {admin_user.pk}"
+
+
+SPELLINGS = {
+    "spaces": lambda number: [(b"authorization", b"Bearer " + b" " * number + b"noisy")],
+    "tabs": lambda number: [(b"authorization", b"bEARER \t" + b"\t\xa0" * number + b"noisy")],
+    "several tokens": lambda number: bearer(b"noisy%d" % number),
+    "token and cookie": lambda number: [*bearer(b"noisy"), (b"cookie", b"sessionid=%d" % number)],
+    "session and cookie": lambda number: [(b"cookie", b"sessionid=noisy; other=%d" % number)],
+    "session and token": lambda number: [(b"cookie", b"sessionid=noisy"), *bearer(b"%d" % number)],
+    "several sessions": lambda number: [(b"cookie", b"sessionid=noisy%d" % number)],
+}
+
+
+@pytest.mark.parametrize("spelling", SPELLINGS)
+def test_sender_has_one_share_however_it_spells_its_credentials(spelling):
+    unlocked = threading.Event()
+
+    def application(environ):
+        environ[SENDER] = "user 1"
+        unlocked.wait()
+        return []
+
+    pool = create_pool(application, threads=5, needs_token="session" not in spelling)
+
+    async def check():
+        unlocked.set()
+        for number in range(10):
+            await Request(pool, headers=SPELLINGS[spelling](number)).read()
+        unlocked.clear()
+        flood = [Request(pool, headers=SPELLINGS[spelling](number)) for number in range(10)]
+        await asyncio.sleep(0)
+        running = dict(pool.threads.queue.running)
+        unlocked.set()
+        await asyncio.gather(*(request.read() for request in flood))
+        return running
+
+    assert asyncio.run(check()) == {("user 1", True): 3}
+
+
+def test_many_credentials_of_one_sender_do_not_displace_another_sender():
+    senders = gateway.Senders()
+    senders.set("quiet", "source quiet")
+
+    for number in range(gateway.MAX_CREDENTIALS + 1):
+        senders.set(f"noisy {number}", "user 1")
+
+    assert senders.get("quiet") == "source quiet"
+
+
+def test_revoked_token_loses_its_senders_share():
+    pool = create_pool(lambda environ: environ.update({SENDER: ""}) or [], needs_token=True)
+    pool.senders.set("revoked", "source billing")
+
+    async def check():
+        await Request(pool, headers=bearer(b"revoked")).read()
+
+    asyncio.run(check())
+    assert pool.senders.get("revoked") == ""
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "expected"),
+    [
+        ("/api/v1/sources/shop/letters/", bearer(b"reporter"), True),
+        ("/api/v1/receipts/", [*bearer(b"reporter"), (b"cookie", b"sessionid=a")], True),
+        ("/api/v1/letters/", bearer(b"reporter"), True),
+        ("/letters/", bearer(b"reporter"), True),
+        ("/letters/", [*bearer(b"proxy"), (b"cookie", b"sessionid=a")], False),
+        ("/accounts/login/", [], False),
+    ],
+)
+def test_tokens_do_not_queue_among_browsers(path, headers, expected):
+    assert gateway.is_from_program(build_scope(path, headers)) == expected

@@ -7,13 +7,13 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import connection
 
-from deadletters.connectors.celery import task_queues
+from deadletters.connectors.celery import heartbeats, task_queues
 from deadletters.connectors.destinations import check_choice, list_known_queues
-from deadletters.models import Generation
+from deadletters.models import Generation, SourceWorker
 from deadletters.models.sources import MAX_VARIANTS
 from deadletters.recovery import builds
-from deadletters.reports import task_patterns
-from deadletters.reports.fleets import MAX_LISTED, describe_fleets
+from deadletters.reports import fleets, task_patterns
+from deadletters.reports.fleets import MAX_EXPANDED, MAX_LISTED, describe_fleets
 from deadletters.reports.logged_errors import list_logged_errors
 from queues.db import fetch_value
 from tests.support.connectors import create_worker
@@ -82,6 +82,63 @@ def test_groups_count_live_workers_and_each_spool_once():
 
     totals = {(group.build, group.queue): (group.workers, group.spooled) for group in groups}
     assert totals == {("1", "mail"): (4, 6), ("1", "*.dq2"): (4, 6), ("2", ""): (1, 0)}
+
+
+def invent_queues(worker_number):
+    return [f"queue-{worker_number}-{number}" for number in range(1_000)]
+
+
+def test_invented_queues_are_not_all_read_and_hide_no_worker():
+    create_worker("billing", build="real", destinations=["mail"])
+    for number in range(10):
+        create_worker("billing", build="invented", destinations=invent_queues(number))
+
+    groups = describe_fleets(["billing"])["billing"].groups
+
+    assert groups[0].total <= MAX_EXPANDED
+    assert (groups[0].queue, groups[0].workers) == ("", 8)
+    assert ("real", "mail") in {(group.build, group.queue) for group in groups}
+
+
+def test_workers_that_differ_only_in_their_direct_queue_count_once(monkeypatch):
+    monkeypatch.setattr(fleets, "MAX_EXPANDED", 2)
+    for name in "abc":
+        create_worker("billing", name=name, destinations=["mail", f"{name}.dq2"])
+
+    groups = describe_fleets(["billing"])["billing"].groups
+
+    assert {group.queue: group.workers for group in groups} == {"mail": 3, "*.dq2": 3}
+
+
+def test_invented_warnings_are_not_all_read(monkeypatch):
+    monkeypatch.setattr(fleets, "MAX_EXPANDED", 5)
+    create_fleet(10, variants=10, routes=0)
+
+    assert len(describe_fleets(["billing"])["billing"].warnings) == 5
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_WORKERS", 1), ("MAX_QUEUE_BYTES", 60_000)])
+@pytest.mark.parametrize("endpoint", ["heartbeats", "claims"])
+def test_full_source_refuses_only_its_own_new_workers(monkeypatch, limit, value, endpoint):
+    monkeypatch.setattr(heartbeats, limit, value)
+    first, second, other = RemoteWorker(), RemoteWorker(), RemoteWorker("mail")
+
+    def report(worker):
+        return worker.post(
+            endpoint, {"worker_id": worker.id, "claim_id": str(uuid4()), "destinations": invent_queues(1)}
+        )
+
+    assert [report(each).status_code for each in (first, second, other, first)] == [200, 429, 200, 200]
+    assert SourceWorker.objects.filter(source="billing").count() == 1
+
+
+def test_stopped_worker_makes_room_for_another(monkeypatch, worker):
+    monkeypatch.setattr(heartbeats, "MAX_WORKERS", 1)
+    worker.beat(is_stopped=True)
+
+    RemoteWorker().beat()
+
+    assert SourceWorker.objects.live().count() == 1
 
 
 def test_common_warning_appears_once_and_hides_no_lost_records(page):
