@@ -26,19 +26,21 @@ MAX_FRAMES = 20
 _CREDENTIALS = [
     SOURCE_TOKEN_PATTERN,
     TOKEN_PATTERN,
-    re.compile(r"(?<=://)\S{1,2000}(?=@)"),  # Up to the last @, because a password may lack its percent-encoding.
+    # Up to the last @, because a password may lack its percent-encoding.
+    re.compile(r"(?<=://)(?:\S+(?=@)|(?P<kept>\S+))"),
     re.compile(r"(?<=password=)\S+"),
     # urllib takes a part of such a password for the port or the host, and quotes it.
     re.compile(r"(?<=cast to integer value as ).+"),
-    re.compile(r"""['"].{0,2000}(?= does not appear to be an IP| contains invalid characters under)"""),
+    re.compile(r"""['"](?:.*(?= does not appear to be an IP| contains invalid characters under)|(?P<kept>.*))"""),
 ]
+"""The group `kept` skips a text that has no credentials, which would otherwise be searched many times."""
 _FORMATTER = logging.Formatter("[%(asctime)s: %(levelname)s/%(name)s] %(message)s")
 
 
 def mask_credentials(text: str) -> str:
     """Mask tokens and the credentials of URLs. This is not enough for a text that may quote a task's arguments."""
     for pattern in _CREDENTIALS:
-        text = pattern.sub(MASK, text)
+        text = pattern.sub(lambda match: match[0] if match.lastgroup == "kept" else MASK, text)
     return text
 
 

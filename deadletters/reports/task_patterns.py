@@ -12,7 +12,7 @@ from typing import NamedTuple
 MATCH_SECONDS = 0.15
 """CPU time, so that the result is the same on a busy server."""
 
-_WILDCARDS = re.compile(r"\[.*\]|[*?]", re.DOTALL)
+_WILDCARDS = re.compile(r"\[(?:.*\]|.*)|[*?]", re.DOTALL)
 
 
 class Matches(NamedTuple):

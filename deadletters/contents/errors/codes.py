@@ -70,13 +70,15 @@ _OUTCOME_WORD = (
 _LOOKUP_TYPE = re.compile(
     rf"(?:Unknown|NoSuch|Unsupported|Unrecogni[sz]ed|Missing|Duplicate)"
     rf"(?!{_OUTCOME_WORD}|\w+(?:Response|Status))[A-Z]\w*"
-    r"|\w+(?:NotFound|DoesNotExist|AlreadyExists|NotSupported|Missing)(?:Error|Exception)?|\w*OutOfStock\w*"
+    r"|\w+(?:NotFound|DoesNotExist|AlreadyExists|NotSupported|Missing)(?:Error|Exception)?|(?=\w*OutOfStock)\w+"
 )
 # UnknownProductError is a failed lookup, but UnknownPaymentError is any other error of a payment.
 _AMBIGUOUS_TYPE = re.compile(r"Unknown\w+(?:Error|Exception)")
 # InvalidCoupon or CouponExpired. For other objects, as in InvalidCard, the code is usually a reason.
 _CODED_OBJECT = "(?:Coupon|Voucher|Promo|Discount|Product|Item|Sku|SKU|Currency|Country)"
-_REJECTION_TYPE = re.compile(rf"(?:Invalid|Expired){_CODED_OBJECT}\w*|{_CODED_OBJECT}\w*(?:Expired|Discontinued)\w*")
+_REJECTION_TYPE = re.compile(
+    rf"(?:Invalid|Expired){_CODED_OBJECT}\w*|{_CODED_OBJECT}(?=\w*(?:Expired|Discontinued))\w*"
+)
 _LOOKUP_MESSAGE = re.compile(
     rf"""(?:unknown|no[ ]such|unsupported)[ ](?!{_OUTCOME_WORD})[a-z]+(?:[ ]code)?:?[ ]['"]?(?P<after>[\w.-]*\w)
         |(?!{_OUTCOME_WORD})[a-z]+[ ]['"]?(?P<before>[\w.-]+)['"]?[ ](?:not[ ]found|does[ ]not[ ]exist)""",

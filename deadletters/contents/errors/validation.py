@@ -22,7 +22,7 @@ _RULES = [
         r"\nFailed validating '(?P<problem>\w+)' in schema(?:\['items'\])?\['properties'\](?P<path>\['\w+'\])",
         r"\AObject (?P<problem>missing) required field `(?P<path>\w+)`",  # msgspec
         r"\A(?P<problem>.*) - at `\$(?P<path>.*)`",
-        r"\A(?P<problem>.*) @ data(?P<path>\[.*\])",  # voluptuous
+        r"\A(?>(?P<problem>.*) @ data(?=\[))(?P<path>\[.*\])",  # voluptuous
         r"\A\S+__init__\(\) (?P<problem>missing) \d+ required \S+ arguments?: '(?P<path>\w+)'",  # dataclasses and attrs
     )
 ]

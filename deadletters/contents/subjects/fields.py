@@ -25,7 +25,9 @@ RECENT_LETTERS = 5_000
 MAX_FIELDS = 100
 MAX_EXAMPLES = 8
 
-_ID_NAME = re.compile(r"(?:(\w+?)[_.]|(\w*?[a-z])(?=[A-Z]))(?i:ids?|uuid|pk|number|ref|reference|slug)(?:\[\])?$")
+_ID_NAME = re.compile(
+    r"(?<!\w)(?:(\w+?)[_.]|(\w*?[a-z])(?=[A-Z]))(?i:ids?|uuid|pk|number|ref|reference|slug)(?:\[\])?$"
+)
 _CONTAINERS = ("arguments", "body", "data", "payload")
 
 

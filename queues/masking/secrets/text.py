@@ -92,7 +92,7 @@ _WORDS_BEFORE_VALUE = re.compile(
     """,
     _FLAGS,
 )
-_LIKE_PASSWORD = re.compile(r"(?!\d{4}-\d\d|v?\d+\.\d|\d+[a-z]{1,4}\Z|\w+=|.*@.*\.)(?=.*(?:\d|[!#$@]))\S{4}")
+_LIKE_PASSWORD = re.compile(r"(?!\d{4}-\d\d|v?\d+\.\d|\d+[a-z]{1,4}\Z|\w+=|[^@\n]*+@.*\.)(?=.*(?:\d|[!#$@]))\S{4}")
 _QUOTED_PASSWORD = re.compile(r"""[A-Za-z]?\\*+['"][^\s,:)].*['"]""")
 _USER_AND_PASSWORD = re.compile(r"[\w.@-]++:(?!//)\S{4,}+")
 _SENTENCE = re.compile(r"""[A-Za-z][a-z/'-]{0,14}+[.:]? [A-Za-z"/][a-z']*+(?![\w=+-])|[45]\d\d [A-Z]""")
@@ -135,7 +135,7 @@ _NEXT_KEYWORD_ARGUMENT = re.compile(r"(?<=[\w)\]]), \w++=")
 _LITERAL = re.compile(r"""['"]|\d{4}""")
 _LITERAL_NAME = re.compile(
     r"""
-    (?: \[ | \w= | (?:get\w*+|pop|env|fetch|config|header|code)\( (?:\w++,[ ])? ) (['"]) [\w ./:-]*+ \1  # a name
+    (?: \[ | \w= | (?:get\w{0,60}+|pop|env|fetch|config|header|code)\( (?:\w++,[ ])? ) (['"]) [\w ./:-]*+ \1  # a name
     | (['"]) [ ,.:;=/]*+ \2 | (['"]) (?: [HRE]S\d{3} | (?:Bearer|Basic|Token)[ ]? ) \3
     """,
     _FLAGS,

@@ -2,7 +2,8 @@
 
 import pytest
 
-from deadletters.common.stack_traces import parse_error_text
+from deadletters.common.stack_traces import ParsedException, parse_error_text
+from deadletters.contents.errors.codes import remove_identifier
 from deadletters.contents.errors.tracebacks import split_traceback
 from deadletters.contents.payloads.editable_json import MAX_DIFF_LINES, diff_lines
 from tests.support.error_texts import HEADER
@@ -25,6 +26,13 @@ def test_long_frame_with_many_source_lines():
     (exception,) = split_traceback(text)
 
     assert exception.parts[-1].frames == 1
+
+
+@pytest.mark.parametrize(("start", "word"), [("", "OutOfStock"), ("Coupon", "Expired")])
+def test_class_name_that_repeats_a_known_word(start, word):
+    exception = ParsedException(type=f"{start}{word * LENGTH}$Inner", message="A-17")
+
+    assert remove_identifier(exception) == exception
 
 
 def test_diff_with_a_change_on_every_other_line():
