@@ -24,12 +24,12 @@ def test_every_pattern_takes_linear_time():
         *(Regex(f"mentions of {each}", Mentions("order", each)._regex, "findall") for each in ("42", "a@a.example")),
     ]
 
-    attacks = {regex.name: attack for regex in [*find_regexes(), *built_at_run_time] if (attack := find_attack(regex))}
+    regexes = [regex for regex in [*find_regexes(), *built_at_run_time] if regex.name not in EXEMPT]
 
-    assert not {name: attack for name, attack in attacks.items() if name not in EXEMPT}
+    assert not {regex.name: attack for regex in regexes if (attack := find_attack(regex))}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("pattern", "method"), [(r"\w*OutOfStock\w*", "fullmatch"), (r"\s+$", "search")])
+@pytest.mark.parametrize(("pattern", "method"), [(r"\w*OutOfStock\w*", "fullmatch"), (r"a++$", "search")])
 def test_quadratic_pattern_is_detected(pattern, method):
     assert find_attack(Regex("example", re.compile(pattern), method))

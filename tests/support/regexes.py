@@ -39,25 +39,32 @@ class Attack(NamedTuple):
 
 def find_regexes() -> Iterator[Regex]:
     """Yield the patterns in the globals of each module, and those that it passes to a function of `re`."""
-    seen = set()
     for path in sorted([*ROOT.glob("deadletters/**/*.py"), *ROOT.glob("queues/**/*.py")]):
         source = path.read_text()
-        if "\nimport re\n" not in source or "migrations" in path.parts:
-            continue
-        module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
-        namespace, nodes = vars(import_module(module)), list(ast.walk(ast.parse(source)))
-        for name, value in list(namespace.items()):
-            if re.search(rf"^{name}\b.* = ", source, re.MULTILINE):
-                for pattern in _find_patterns(value):
-                    seen.add(pattern)
-                    yield Regex(f"{module}.{name}", pattern, _find_method(name, nodes))
-        for node in nodes:
-            match node:
-                case ast.Call(func=ast.Attribute(value=ast.Name(id="re"), attr=method)) if method != "escape":
-                    with suppress(NameError):  # The pattern is built from local variables.
-                        pattern = re.compile(eval(ast.unparse(node.args[0]), namespace), _get_flags(node, namespace))
-                        if pattern not in seen:
-                            yield Regex(module, pattern, method if method.endswith("match") else "findall")
+        if "\nimport re\n" in source and "migrations" not in path.parts:
+            module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+            named = list(_find_in_globals(module, source))
+            yield from named
+            patterns = {regex.pattern for regex in named}
+            yield from (regex for regex in _find_in_calls(module, source) if regex.pattern not in patterns)
+
+
+def _find_in_globals(module: str, source: str) -> Iterator[Regex]:
+    nodes = list(ast.walk(ast.parse(source)))
+    for name, value in list(vars(import_module(module)).items()):
+        if re.search(rf"^{name}\b.* = ", source, re.MULTILINE):
+            for pattern in _find_patterns(value):
+                yield Regex(f"{module}.{name}", pattern, _find_method(name, nodes))
+
+
+def _find_in_calls(module: str, source: str) -> Iterator[Regex]:
+    namespace = vars(import_module(module))
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Call(func=ast.Attribute(value=ast.Name(id="re"), attr=method)) if method != "escape":
+                with suppress(NameError):  # The pattern is built from local variables.
+                    pattern = re.compile(eval(ast.unparse(node.args[0]), namespace), _get_flags(node, namespace))
+                    yield Regex(module, pattern, method if method.endswith("match") else "findall")
 
 
 def _get_flags(call: ast.Call, namespace: dict[str, Any]) -> int:

@@ -202,6 +202,11 @@ def _matches(binding: Any, key: str) -> bool:
         return bool(binding.routing_key == key)
     if binding.exchange.type != "topic":
         return True
-    words = {"*": r"\.[^.]*", "#": r"(\.[^.]*)*"}
-    pattern = "".join(words.get(word) or re.escape(f".{word}") for word in binding.routing_key.split("."))
-    return bool(re.fullmatch(pattern, f".{key}"))
+    # A regular expression would backtrack at each "#". `counts` has how many words can be matched so far.
+    words, counts = key.split("."), {0}
+    for part in binding.routing_key.split("."):
+        if part == "#" and counts:
+            counts = set(range(min(counts), len(words) + 1))
+        else:
+            counts = {count + 1 for count in counts if count < len(words) and part in ("*", words[count])}
+    return len(words) in counts

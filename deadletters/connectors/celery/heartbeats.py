@@ -142,8 +142,7 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
             values, source=source, worker_id=worker_id
         )
         last_sequence = fetch_value(_UPDATE_SQL, params)
-        if fetch_value(_IS_FULL_SQL, [MAX_WORKERS, MAX_QUEUE_BYTES, source, GONE_AFTER]):
-            raise TooManyWorkers
+        _check_size(source)
         if is_new and worker.pk % PRUNE_EVERY == 0:
             _prune_workers()
 
@@ -155,6 +154,11 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
         if counts := status.get("task_counts"):
             add_counts(source, counts, max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS)
     return description_id
+
+
+def _check_size(source: str) -> None:
+    if fetch_value(_IS_FULL_SQL, [MAX_WORKERS, MAX_QUEUE_BYTES, source, GONE_AFTER]):
+        raise TooManyWorkers
 
 
 def _get_defaults(description: Mapping[str, Any]) -> dict[str, Any]:
