@@ -53,6 +53,7 @@ ON_REQUEST = {
     "moves": "tests.bench.moves.moves",
     "outdated_statistics": "tests.bench.bursts.outdated_statistics",
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
+    "regexes": "tests.bench.regexes.regexes",
     "runs": "tests.bench.runs.runs",
     "pages": "tests.bench.pages.pages",
     "payload_search": "tests.bench.pages.payload_search",

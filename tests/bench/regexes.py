@@ -13,6 +13,14 @@ from pathlib import Path
 from re import _parser  # type: ignore[attr-defined]  # Python has no public parser. Hypothesis uses this one too.
 from typing import Any, NamedTuple
 
+from deadletters.erasure.mentions import Mentions
+from queues.masking.secrets.names import Names
+from tests.bench.harness import Bench
+
+EXEMPT = {
+    "deadletters.client.replay.command._VARIABLE_TEXT": "It reads at most 200 characters.",
+    "queues.setup.definitions._STATEMENT": "It reads our own SQL files.",
+}
 ROOT = Path(__file__).parents[2]
 CHARACTERS = string.printable + "é…•\x00"
 ENDINGS = ("", "\x00 \n\x00")
@@ -35,6 +43,20 @@ class Attack(NamedTuple):
 
     def build(self, length: int) -> str:
         return self.start + self.unit * (length // len(self.unit)) + self.ending
+
+
+def regexes(bench: Bench) -> None:
+    """The patterns that take more than linear time. Two quadratic ones show that the attacks work."""
+    controls = [Regex("", re.compile(r"\w*OutOfStock\w*"), "fullmatch"), Regex("", re.compile(r"a++$"), "search")]
+    assert all(map(find_attack, controls))
+    built_at_run_time = [
+        Regex("secret names", Names(["tax_id"], []).fragment, "findall"),
+        *(Regex(f"mentions of {each}", Mentions("order", each)._regex, "findall") for each in ("42", "a@a.example")),
+    ]
+    found = [regex for regex in [*find_regexes(), *built_at_run_time] if regex.name not in EXEMPT]
+    attacks = [f"  {regex.name}: {attack}" for regex in found if (attack := find_attack(regex))]
+    print(*attacks, sep="\n")
+    bench.check(f"not linear, of {len(found)}", len(attacks), at_most=0, unit="patterns")
 
 
 def find_regexes() -> Iterator[Regex]:
