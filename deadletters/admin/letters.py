@@ -85,7 +85,7 @@ class DeadLetterAdmin(TriageAdmin):
         "Recovery": (
             "recovery_status", "warnings_table", "operator_disposition", "recovery_attempts", "recoveries_total",
             "last_recovery_at", "next_recovery_at", "recovered_at", "retried_builds", "current_item_id",
-            "operator_actor", masked("operator_notes"), "fingerprint_checked_at",
+            masked("operator_actor"), masked("operator_notes"), "fingerprint_checked_at",
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
     }  # fmt: skip

@@ -61,6 +61,14 @@ class Route(NamedTuple):
         return [LetterWarning(WarningCode.ROUTE, self.doubt)] if self.doubt and not is_settled else []
 
 
+class Triage(NamedTuple):
+    """The decision and the latest note of an operator of another system, who is named by `actor`."""
+
+    is_held: bool = False
+    note: str = ""
+    actor: str = ""
+
+
 @dataclass(frozen=True, kw_only=True)
 class ImportedMessage:
     """One failure of a message in another system.
@@ -99,6 +107,7 @@ class ImportedMessage:
         label: Replaces `Connector.label`, if the connector has messages of several systems.
         message_format: Replaces `Connector.message_format` in the same way.
         warnings: Read by an operator before recovering the letter. A plain sentence or an unknown code is `OTHER`.
+        triage: The hold and the note that the failure has in its source. A change is imported even with a duplicate.
     """
 
     body: bytes
@@ -127,6 +136,7 @@ class ImportedMessage:
     label: str = ""
     message_format: str = ""
     warnings: Sequence[LetterWarning | str] = ()
+    triage: Triage | None = None
 
     @property
     def failure_reason(self) -> int:

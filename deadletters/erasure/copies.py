@@ -127,6 +127,11 @@ class Copies:
         )
         return self.erase_text(notes, "text")
 
+    def erase_latest_notes(self, letters: QuerySet[DeadLetter]) -> int:
+        letters = letters.exclude(operator_notes=None, operator_actor=None).exclude(IS_PROTECTED)
+        letters = letters.exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("pk"))))
+        return self.erase_text(letters.order_by("pk"), "operator_notes", "operator_actor")
+
     def erase_runs(self, runs: QuerySet[RecoveryRun]) -> int:
         """Erase scopes and patches. A run that has selected its letters continues, unless it has lost its patch."""
         count = 0

@@ -108,6 +108,7 @@ class Steps:
         yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
         yield Step("merged_groups", GroupAlias.objects.all(), copies.erase_merged_groups)
         yield Step("notes", Note.objects.all(), copies.erase_notes)
+        yield Step("latest_notes", DeadLetter.objects.all(), copies.erase_latest_notes)
         yield Step("runs", RecoveryRun.objects.all(), copies.erase_runs)
         yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
         yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)

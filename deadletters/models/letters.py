@@ -14,10 +14,12 @@ from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
 from deadletters.client.messaging.messages import CELERY_FORMAT
+from deadletters.common.text import make_storable
 from deadletters.models.connectors import TaskDelivery
 from deadletters.models.sources import RemoteSource
 from queues.core.sources import ALL_STREAMS
 from queues.db import fetch_all, fetch_value
+from queues.masking.text import mask_text
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
 
@@ -103,6 +105,13 @@ class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
         """Lock the letters in id order, the order that every writer uses to avoid deadlocks."""
         return self.order_by("dead_letter_id").select_for_update()
 
+    def record_operator(self, actor: str, note: str = "") -> None:
+        """Store who has last acted on the letters, and their note or comment, masked. A blank one keeps the last."""
+        if note := make_storable(note).strip():
+            self.update(operator_actor=actor, operator_notes=mask_text(note))
+        else:
+            self.update(operator_actor=actor)
+
 
 class DeadLetter(models.Model):
     """A message that was removed from its queue after failing, with the details of its latest failure.
@@ -122,13 +131,14 @@ class DeadLetter(models.Model):
         row_version: A counter for optimistic locking.
         current_item_id: The `RecoveryItem` that is recovering this letter.
         original_id: The message's id before an edited payload was sent under a new id.
+        operator_actor: With `operator_notes`, written by `DeadLetterQuerySet.record_operator`.
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
         held_by_group: The group from which the letter inherited its hold.
         decided_at: When an operator last released or reopened this letter.
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
             are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
-            `route`, `unrecoverable_reason`, `is_read_only` and, for a Celery task, `side`, `sightings`,
-            `call`, `linked_tasks` and `is_unchecked`.
+            `route`, `unrecoverable_reason`, `is_read_only`, `is_held`, `note_digest` and, for a Celery task,
+            `side`, `sightings`, `call`, `linked_tasks` and `is_unchecked`.
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.

@@ -27,6 +27,7 @@ from deadletters.connectors.importing.matching import (
 )
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
+from deadletters.connectors.importing.triage import store_triage
 from deadletters.connectors.receipts import find_tokens
 from deadletters.contents.subjects import erased, holds, scan
 from deadletters.models import DeadLetter, MessageSuccess
@@ -101,6 +102,9 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
             or arrivals[index].source_id in succeeded
         }
     )
+
+    triage = {results[index].dead_letter_id: each.triage for index, each in enumerate(messages) if each.triage}
+    store_triage(connector.name, triage)
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
     scan.apply_on_arrival(letter_ids)

@@ -14,6 +14,7 @@ from psycopg.sql import Identifier
 from deadletters.common.connections import get_database_options
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.base import Triage
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
 from queues.db import set_server_keepalives
@@ -22,6 +23,7 @@ BATCH_SIZE = 200
 STATEMENT_TIMEOUT = "30s"
 
 _HELD, _RECOVERED, _PERMANENTLY_FAILED = 2, 3, 4  # Whizbang's DeadLetterRecoveryStatus.
+_HOLD_INDEFINITELY, _MARK_PERMANENTLY_FAILED = 2, 3  # Its DeadLetterDisposition.
 _XID_RANGE = 2**31
 """How far apart two 32-bit transaction ids can be and still be compared."""
 
@@ -35,7 +37,7 @@ _NEW_ROWS = """
 _BATCH_SQL = f"""
 SELECT dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,
        coalesce(envelope -> 'event_data', envelope)::text AS body, metadata::text, failure_reason, error_text,
-       attempts_when_dlq, recovery_status, generation,
+       attempts_when_dlq, recovery_status, generation, operator_disposition, operator_notes, operator_actor,
        CASE WHEN dead_lettered_at BETWEEN 'epoch' AND now() THEN dead_lettered_at END AS failed_at
 {_NEW_ROWS}
  ORDER BY dead_letter_id LIMIT {BATCH_SIZE}
@@ -105,6 +107,8 @@ class WhizbangConnector(Connector):
         # Whizbang recovers a broker letter into the inbox, so it fails again from there.
         table = "wh_inbox" if row["source_table"] == "broker" else row["source_table"]
         properties = ("dead_letter_id", "source_table", "source_id", "stream_id", "destination", "perspective_name")
+        is_held = row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED)
+        is_held |= row["operator_disposition"] in (_HOLD_INDEFINITELY, _MARK_PERMANENTLY_FAILED)
         return ImportedMessage(
             body=row["body"].encode(),
             type=row["message_type"],
@@ -120,6 +124,7 @@ class WhizbangConnector(Connector):
             build=row["generation"],
             stream=str(row["stream_id"]) if row["stream_id"] and row["stream_id"].int else None,
             imported_from=f"{self.schema}.wh_dead_letters",
+            triage=Triage(is_held, note=row["operator_notes"] or "", actor=row["operator_actor"] or ""),
         )
 
     def redeliver(self, message: Redelivery) -> None:

@@ -659,3 +659,18 @@ def test_concurrent_erasures_purge_each_letter_once(lead, monkeypatch):
     assert [report.remaining_letters for report in reports] == [0, 0, 0]
     assert OperatorAction.objects.filter(action="purge").count() == 9
     assert find_in_database(EMAIL) == set()
+
+
+def test_latest_note_and_actor_of_another_letter_are_erased_unless_it_is_held(lead):
+    other = create_letter(operator_notes=f"Like {EMAIL}", operator_actor=EMAIL)
+    held = create_letter(subjects=[("order", "7")], operator_notes=f"Like {EMAIL}")
+    hold(subject_type="order", subject_id="7")
+
+    erase(lead)
+
+    other.refresh_from_db()
+    held.refresh_from_db()
+    assert other.operator_notes.startswith("Like")
+    assert EMAIL not in other.operator_notes
+    assert EMAIL not in other.operator_actor
+    assert EMAIL in held.operator_notes

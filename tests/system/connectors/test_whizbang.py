@@ -10,7 +10,8 @@ from psycopg.types.json import Jsonb
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.whizbang.connector import BATCH_SIZE
-from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from deadletters.models import ConnectorState, DeadLetter, Disposition, RecoveryStatus
+from deadletters.triage.letters import services
 from tests.support.connectors import import_from_source, recover_and_drain
 
 LONG_AGO = datetime(2020, 1, 2, tzinfo=UTC)
@@ -88,3 +89,31 @@ def test_letter_that_whizbang_has_deleted_is_not_reported_as_redelivered(whizban
     whizbang.connection.execute("DELETE FROM wh_dead_letters")
 
     assert recover_and_drain(DeadLetter.objects.get(), lea).recovery_status == RecoveryStatus.HELD
+
+
+@pytest.mark.parametrize("columns", [{"recovery_status": 2}, {"recovery_status": 4}, {"operator_disposition": 2}])
+def test_letter_keeps_its_hold_note_and_actor(whizbang, columns):
+    whizbang.insert(operator_notes="Ask the bank", operator_actor="ann", **columns)
+
+    (letter,) = import_from_source()
+
+    assert letter.recovery_status == RecoveryStatus.HELD
+    assert letter.operator_disposition == Disposition.HOLD_INDEFINITELY
+    assert (letter.operator_notes, letter.operator_actor) == ("Ask the bank", "ann")
+    assert list(letter.notes.values_list("text", "author")) == [("Ask the bank", "ann")]
+
+
+def test_later_hold_and_note_are_imported_once(whizbang, lea):
+    whizbang.insert()
+    import_from_source()
+    whizbang.connection.execute("UPDATE wh_dead_letters SET recovery_status = 2, operator_notes = 'Ask the bank'")
+    (letter,) = import_from_source()
+    assert letter.recovery_status == RecoveryStatus.HELD
+
+    services.change_letter(dead_letter_id=letter.pk, user=lea, action="release", reason="Asked")
+    ConnectorState.objects.update(cursor=None)
+    (letter,) = import_from_source()
+
+    assert letter.recovery_status == RecoveryStatus.PENDING
+    assert letter.operator_notes == "Asked"
+    assert letter.notes.count() == 1

@@ -175,6 +175,7 @@ def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: s
         if letter.pk not in duplicates
     }
     Note.objects.bulk_create(notes.values())
+    DeadLetter.objects.filter(pk__in=notes).record_operator(actor.name, text)
     changes = {letter_id: ChangeSet(after={"note_id": note.pk}) for letter_id, note in notes.items()}
     record_changes("note", changes, actor, reason)
     return changes

@@ -47,6 +47,8 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
     if duplicate := find_duplicates(text, actor).filter(dead_letter_id=dead_letter_id, group_id=group_id).first():
         return duplicate
     note = Note.objects.create(dead_letter_id=dead_letter_id, group_id=group_id, text=text, author=actor.name)
+    if dead_letter_id:
+        letters.record_operator(actor.name, text)
     log.record(actor=actor, action="note", dead_letter_id=dead_letter_id, group_id=group_id, after={"note_id": note.pk})
     return note
 

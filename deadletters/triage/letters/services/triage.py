@@ -132,6 +132,7 @@ def recover(
 
     if result is not RecoverResult.SENT:
         return _explain_rejection(letter, result, warnings)
+    DeadLetter.objects.filter(pk=letter.pk).record_operator(actor.name, reason)
     _wake_drainer(letter)
     return RecoverResponse(result=result)
 
@@ -321,6 +322,7 @@ def save_values(
         changes = {pk: replace(change, cancellation=cancellation.for_letter(pk)) for pk, change in changes.items()}
     if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
+    DeadLetter.objects.filter(pk__in=changes).record_operator(actor.name, reason)
     record_changes("triage", changes, actor, reason)
     return changes
 

@@ -210,3 +210,42 @@ def test_repeated_text_is_a_new_note_after_another_note_or_a_delay(operator, gro
 
         Note.objects.filter(pk=again.pk).update(written_at=again.written_at - timedelta(minutes=3))
         assert services.add_note(**target, user=operator, text="same") != again
+
+
+def get_operator(letter):
+    return DeadLetter.objects.values_list("operator_actor", "operator_notes").get(pk=letter.pk)
+
+
+def test_letter_has_its_latest_note_and_actor(operator):
+    letter, colleague = create_letter(), create_user("max", is_superuser=True)
+
+    services.add_note(dead_letter_id=letter.pk, user=operator, text="Ask the bank")
+    assert get_operator(letter) == (operator.username, "Ask the bank")
+
+    services.change_letter(dead_letter_id=letter.pk, user=colleague, action="hold")
+    assert get_operator(letter) == ("max", "Ask the bank")
+
+    services.recover(dead_letter_id=letter.pk, user=operator, reason="The bank has replied")
+    assert get_operator(letter) == (operator.username, "The bank has replied")
+
+
+@pytest.mark.parametrize("action", ["hold", "give_up", "retry_now"])
+def test_comment_of_an_action_becomes_the_masked_latest_note(operator, action):
+    letter = create_letter()
+
+    services.bulk_triage(ids=[letter.pk], user=operator, action=action, reason="Wrong password=hunter2", description="")
+
+    actor, note = get_operator(letter)
+    assert actor == operator.username
+    assert note.startswith("Wrong password")
+    assert "hunter2" not in note
+
+
+def test_bulk_note_becomes_the_latest_note(operator):
+    letter = create_letter()
+
+    services.bulk_triage(
+        ids=[letter.pk], user=operator, action="note", changes={"text": "Ask the bank"}, description=""
+    )
+
+    assert get_operator(letter) == (operator.username, "Ask the bank")

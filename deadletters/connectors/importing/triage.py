@@ -1,0 +1,54 @@
+"""Import the holds and notes that failures have in their source."""
+
+from collections.abc import Mapping
+from uuid import UUID
+
+from django.db.models import F
+
+from deadletters.base.digests import get_digest
+from deadletters.common.text import excerpt
+from deadletters.connectors.base import Triage
+from deadletters.lifecycle.policies.decisions import apply_policies
+from deadletters.lifecycle.rules import HELD, OPEN, Event
+from deadletters.models import DeadLetter, Disposition, Note
+
+MAX_NOTE_LENGTH = 4_000
+MAX_ACTOR_LENGTH = 200
+
+
+def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
+    """Apply what has changed in the source since the last import, so that reading a failure again undoes nothing here.
+
+    A hold is never released, because a person may have confirmed it here. Locks: the letters, in id order.
+    """
+    held_ids = []
+    letters = DeadLetter.objects.filter(pk__in=triage_by_letter, source_table=source)
+    for letter_id, origin in letters.locked().values_list("pk", "origin"):
+        triage = triage_by_letter[letter_id]
+        note_digest = get_digest(triage.note, triage.actor) if triage.note or triage.actor else ""
+        was_held, previous_digest = origin.get("is_held", False), origin.get("note_digest", "")
+        if (triage.is_held, note_digest) != (was_held, previous_digest):
+            imported = {"is_held": triage.is_held, "note_digest": note_digest}
+            DeadLetter.objects.filter(pk=letter_id).update(origin=origin | imported)
+        if note_digest and note_digest != previous_digest:
+            _add_note(letter_id, triage.note, triage.actor or source)
+        if triage.is_held and not was_held:
+            held_ids.append(letter_id)
+
+    if held_ids:
+        DeadLetter.objects.filter(pk__in=held_ids, recovery_status__in=(OPEN, HELD)).update(
+            recovery_status=HELD,
+            operator_disposition=Disposition.HOLD_INDEFINITELY,
+            held_by_group=None,
+            last_event=Event.HOLD,
+            next_recovery_at=None,
+            row_version=F("row_version") + 1,
+        )
+        apply_policies(held_ids)
+
+
+def _add_note(letter_id: UUID, text: str, author: str) -> None:
+    text, author = excerpt(text.strip(), MAX_NOTE_LENGTH), excerpt(author, MAX_ACTOR_LENGTH)
+    DeadLetter.objects.filter(pk=letter_id).record_operator(author, text)
+    if text:
+        Note.objects.create(dead_letter_id=letter_id, text=text, author=author)
