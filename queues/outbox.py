@@ -79,7 +79,7 @@ def is_atomic(destination: str | None) -> bool:
     """Return True if `deliver` must run in the transaction that deletes the outbox row."""
     try:
         return get_transport(destination).atomic
-    except NoRoute:
+    except (NoRoute, NotReady):
         return False
 
 
@@ -87,18 +87,17 @@ def deliver(message: OutgoingMessage) -> None:
     """Publish a claimed message and report the result to the destination's circuit breaker. Thread-safe.
 
     Raises:
-        NotReady: The message certainly was not delivered. This is the only exception that uses no attempt.
+        NotReady: The destination is unreachable or has no route. This is the only exception that uses no attempt.
         DestinationTimeout: The destination has been unavailable for longer than TRANSPORT_MAX_WAIT_SECONDS.
         PublishUnconfirmed: The message may have been delivered.
-        NoRoute: The destination has no transport.
+        NoRoute: The message has no destination.
         Terminal: The message exceeds a limit of the destination, so another attempt cannot help.
     """
-    transport = get_transport(message.destination)
     destination = message.destination or ""
     try:
         circuits.check(destination)
         try:
-            transport.publish(message)
+            get_transport(message.destination).publish(message)
         except (NotReady, PublishUnconfirmed) as exc:
             circuits.record_failure(destination, exc)
             raise

@@ -24,7 +24,7 @@ from queues.logs import get_logger
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
 from queues.store import counters, partitions
-from queues.upkeep import deduplication, periodic, polling
+from queues.upkeep import deduplication, periodic, polling, stranded
 from queues.upkeep.periodic import Work
 from queues.workers import heartbeat, schedule, shutdown, wakeups
 
@@ -208,12 +208,13 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
 
 
 def cleanup() -> None:
-    """Maintain the delivery log's partitions. Delete stale workers, expired deduplication IDs and retired queues."""
+    """Maintain the delivery log's partitions. Delete stale workers and circuits, expired IDs and retired queues."""
     subscriptions.delete_retired_events()
     partitions.create_upcoming(conf().delivery_log_months_ahead)
     if (days := conf().delivery_log_retention_days) is not None:
         partitions.drop_expired(days)
     heartbeat.delete_stale()
+    stranded.delete_unused_circuits()
     deduplication.delete_expired()
 
 

@@ -219,7 +219,7 @@ QUEUES = {
     "DRAIN_SECONDS": DRAIN_SECONDS,
     "TIME_LIMIT_SECONDS": HANDLER_SECONDS,
     "SERVICE": env.text("DEADLETTERS_SERVICE", "deadletters"),
-    "ROUTES": ({"shop.warehouse": "inbox"} if DEMO else {}) | env.json_object("DEADLETTERS_ROUTES"),
+    "ROUTES": ({"shop.warehouse": "inbox", "shop.*": "kombu"} if DEMO else {}) | env.json_object("DEADLETTERS_ROUTES"),
     **env.json_object("DEADLETTERS_QUEUES"),
 }
 

@@ -41,16 +41,7 @@ class DeadLetterPurged(QueuesError):
 
 
 class NoRoute(QueuesError):
-    """The ROUTES setting has no transport for the destination."""
-
-    def __init__(self, destination: str | None) -> None:
-        if destination is None:
-            super().__init__("the message has no destination")
-        else:
-            super().__init__(
-                f'no transport publishes to the destination "{destination}": the setting ROUTES has no match'
-            )
-        self.destination = destination
+    """The message has no destination."""
 
 
 class ConsumerRejected(QueuesError):

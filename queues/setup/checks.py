@@ -18,9 +18,11 @@ from kombu.serialization import registry
 from psycopg import IsolationLevel
 
 from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
+from deadletters.common.text import escape_controls
 from queues.conf import UNVERSIONED, conf, dead_letter_store
 from queues.core.registry import registry as handlers
 from queues.db import get_missing_options
+from queues.masking.text import mask_text
 from queues.models import Perspective, Stage
 from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
 from queues.perspectives.subscriptions import find_reused_names
@@ -28,10 +30,12 @@ from queues.routers import APP_LABELS
 from queues.setup.definitions import get_app_labels
 from queues.setup.migrating import describe_drift, is_migrated, reject_old_database
 from queues.store import partitions
+from queues.upkeep import stranded
 from queues.workers.schedule import get_entries
 from queues.workers.wakeups import DRAIN_WAKEUPS
 
 MIN_POSTGRESQL_VERSION = 15
+MAX_NAMES = 20
 
 _MISSING_MESSAGES = {
     SubscriptionKind.PERSPECTIVE: "Events are queued for the perspective {name}, which this build lacks.",
@@ -213,6 +217,27 @@ def check_subscriptions(*, databases: Sequence[str] | None = None, **_: Any) -> 
             hint = f"Run `manage.py queues rebuild {perspective.name}`."
             messages.append(checks.Warning(message, hint=hint, id="queues.W017"))
     return messages
+
+
+@register(checks.Tags.database)
+def check_queued_messages(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check that the queued messages have routes and handlers."""
+    if DEFAULT_DB_ALIAS not in (databases or ()) or not is_migrated("queues", DEFAULT_DB_ALIAS) or describe_drift():
+        return []
+    messages: list[CheckMessage] = []
+    if destinations := stranded.find_missing_routes():
+        message = f"Messages are queued for destinations that have no route: {_join_names(destinations)}."
+        hint = 'Add them to QUEUES["ROUTES"], or dead-letter their messages on the Queues page.'
+        messages.append(checks.Warning(message, hint=hint, id="queues.W018"))
+    if types := stranded.find_missing_handlers():
+        message = f"Messages are queued for types that have no handler: {_join_names(types)}."
+        hint = "Deploy their handlers, or call rename_type(). After UNHANDLED_GRACE_SECONDS, they are dead-lettered."
+        messages.append(checks.Warning(message, hint=hint, id="queues.W019"))
+    return messages
+
+
+def _join_names(names: Sequence[str]) -> str:
+    return escape_controls(", ".join(map(mask_text, names[:MAX_NAMES]))) + (" and others" if names[MAX_NAMES:] else "")
 
 
 @register()

@@ -10,7 +10,7 @@ from django.db.models import F, Min, OuterRef, QuerySet, Subquery
 from queues.conf import conf
 from queues.core.payloads import decode_payload
 from queues.core.registry import registry
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL
 from queues.drainer import DrainReport, drain_inline
 from queues.models import InboxMessage, OutboxMessage, Perspective, PerspectiveEvent, Stage, StoredEvent
 from queues.perspectives.missing import load_subscribed_types
@@ -45,7 +45,7 @@ class FlowReport(DrainReport):
 
     Attributes:
         published: The messages that would have been published, in the order of delivery.
-        unhandled: The types of queued inbox messages without a handler, and of queued events that their perspective
+        unhandled: The types of queued messages without a handler or a route, and of events that their perspective
             does not apply, or cannot apply because it is waiting to catch up.
     """
 
@@ -120,10 +120,15 @@ class _Backlog(NamedTuple):
 def _list_backlogs(source: str) -> list[_Backlog]:
     if source == PERSPECTIVES:
         return _list_event_backlogs()
-    model = InboxMessage if source == INBOX else OutboxMessage
-    rows: QuerySet[Any] = model.objects.filter(processed_at=None)
+    if source == OUTBOX:
+        outgoing = OutboxMessage.objects.filter(processed_at=None)
+        return [
+            _Backlog(name, outgoing.filter(message_type=name, destination=to), not to or routes.has_route(to))
+            for name, to in outgoing.values_list("message_type", "destination").distinct()
+        ]
+    rows = InboxMessage.objects.filter(processed_at=None)
     return [
-        _Backlog(name, rows.filter(message_type=name), is_handled=source == OUTBOX or registry.get(name) is not None)
+        _Backlog(name, rows.filter(message_type=name), is_handled=registry.get(name) is not None)
         for name in rows.values_list("message_type", flat=True).distinct()
     ]
 

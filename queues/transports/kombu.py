@@ -14,6 +14,7 @@ from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange
 from deadletters.common.connections import get_broker_timeouts
 from deadletters.common.publisher import Publisher
 from queues.conf import conf
+from queues.core.exceptions import NotReady
 from queues.transports import cloudevents
 from queues.transports.base import OutgoingMessage
 
@@ -64,7 +65,11 @@ def borrow_publisher(key: Hashable, connect: Callable[[], Connection]) -> Iterat
     try:
         publisher = pool.pop()
     except IndexError:
-        publisher = Publisher(connect, conf().transport_timeout_seconds)
+        try:
+            publisher = Publisher(connect, conf().transport_timeout_seconds)
+        except (ImportError, AttributeError, ValueError) as error:
+            # The text of the error can quote the password of a malformed URL.
+            raise NotReady(f"The broker's URL is invalid, or its client is missing ({type(error).__name__}).") from None
     try:
         yield publisher
     except BaseException:

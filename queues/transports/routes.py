@@ -8,7 +8,8 @@ from fnmatch import fnmatchcase
 from django.utils.module_loading import import_string
 
 from queues.conf import TRANSPORTS, conf, parse_route
-from queues.core.exceptions import NoRoute
+from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.exceptions import NoRoute, NotReady
 from queues.transports.base import Transport
 
 RESERVED_PREFIXES: dict[str, Transport] = {}
@@ -31,26 +32,39 @@ def get_transport(destination: str | None) -> Transport:
     """Return the transport for a destination. An exact match wins, followed by the longest matching pattern.
 
     Raises:
-        NoRoute: No route matches.
+        NoRoute: There is no destination.
+        NotReady: No route matches, or its transport cannot be loaded. The next deploy may change that.
     """
     transport = _resolve_route(destination)
     substitute = _substitute.get()
     return transport if substitute is None or transport.atomic else substitute
 
 
+def has_route(destination: str) -> bool:
+    """Return True if this build has a route for a destination, or needs none."""
+    return destination.startswith((REMOTE_PREFIX, *RESERVED_PREFIXES)) or _find_route(destination) is not None
+
+
+def _find_route(destination: str) -> object:
+    routes = conf().routes
+    if destination in routes:
+        return routes[destination]
+    patterns = [pattern for pattern in routes if fnmatchcase(destination, pattern)]
+    return routes[max(patterns, key=len)] if patterns else None
+
+
 def _resolve_route(destination: str | None) -> Transport:
-    if destination is None:
-        raise NoRoute(None)
+    if not destination:
+        raise NoRoute
     for prefix, reserved in RESERVED_PREFIXES.items():
         if destination.startswith(prefix):
             return reserved
-    routes = conf().routes
-    route = routes.get(destination)
+    route = _find_route(destination)
     if route is None:
-        patterns = [pattern for pattern in routes if fnmatchcase(destination, pattern)]
-        if not patterns:
-            raise NoRoute(destination)
-        route = routes[max(patterns, key=len)]
+        raise NotReady(f'The setting ROUTES has no route for the destination "{destination}".')
     name, options = parse_route(route)
-    transport: Transport = import_string(TRANSPORTS[str(name)])(**options)
+    try:
+        transport: Transport = import_string(TRANSPORTS[str(name)])(**options)
+    except ImportError as error:
+        raise NotReady(f"The {name} transport cannot be loaded: {error}") from error
     return transport

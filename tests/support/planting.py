@@ -14,6 +14,8 @@ from io import BytesIO
 from typing import Any
 
 import msgpack
+from django.conf import settings
+from django.test import override_settings
 
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.connectors import ImportedMessage
@@ -141,8 +143,9 @@ def plant_in_queues() -> None:
     # A broker's message that cannot be received becomes a letter at once.
     headers = {**build_document("received"), "ce-partitionkey": build_url("partition")}
     store_batch([IncomingMessage(body=MARK.encode(), headers=headers, content_type=build_url("content"))], "orders")
-    for source in SOURCES:
-        drain(source)
+    with override_settings(QUEUES=settings.QUEUES | {"TRANSPORT_MAX_WAIT_SECONDS": 1e-6}):  # The outbox has no route.
+        for source in SOURCES:
+            drain(source)
 
 
 def plant_in_imports(connector: MemoryConnector) -> None:

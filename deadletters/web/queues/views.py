@@ -32,7 +32,7 @@ from deadletters.web.common.params import allow_params
 from deadletters.web.queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
 from queues.models import Destination, SourcePause
 from queues.store.controls import database_now
-from queues.upkeep import stats
+from queues.upkeep import stats, stranded
 
 
 @require_permission(permissions.VIEW)
@@ -120,6 +120,7 @@ def _render_overview(
         "has_live_worker": any(worker.is_alive for worker in all_workers.value or ()),
         "unhandled": unhandled,
         "unreachable": load_section("unreachable destinations", streams.get_unreachable_destinations),
+        "missing_routes": load_section("missing routes", stranded.find_missing_routes),
         "form": form,
         "conflict": conflict,
     }
@@ -164,8 +165,8 @@ def _render_streams(request: HttpRequest, conflict: str = "") -> HttpResponse:
 @require_safe
 @allow_params()
 def destination_list(request: HttpRequest) -> HttpResponse:
-    """List the outbox destinations that have failed at least once."""
-    return _render(request, "destinations.html", {"destinations": streams.get_destinations()})
+    """List the outbox destinations that have no route, or have been unreachable."""
+    return _render_destinations(request)
 
 
 @require_permission(permissions.RECOVER)
@@ -183,8 +184,16 @@ def retry_destination(request: HttpRequest) -> HttpResponse:
         messages.success(request, _("The next message for this destination will be tried now."))
         return redirect("deadletters:destination_list")
     conflict = _("That destination is no longer unreachable. Nothing was changed.")
-    context = {"destinations": streams.get_destinations(), "conflict": conflict}
-    return _render(request, "destinations.html", context, HTTPStatus.CONFLICT)
+    return _render_destinations(request, conflict)
+
+
+def _render_destinations(request: HttpRequest, conflict: str = "") -> HttpResponse:
+    context = {
+        "destinations": streams.get_destinations(),
+        "missing_routes": load_section("missing routes", stranded.find_missing_routes),
+        "conflict": conflict,
+    }
+    return _render(request, "destinations.html", context, HTTPStatus.CONFLICT if conflict else HTTPStatus.OK)
 
 
 @require_permission(permissions.VIEW)

@@ -122,6 +122,7 @@ def redeliver(worker, operator, configure):
             return letter, get_connector(source).redelivered[0].token
         name = f"orders-{uuid4()}"
         publish("test.N", {"order_id": 42}, destination=name, max_attempts=1)
+        configure(TRANSPORT_MAX_WAIT_SECONDS=1e-6)
         drain("wh_outbox")  # There is no route yet.
         configure(ROUTES={name: {"transport": "kombu", "url": "memory://"}})
         with Connection("memory://") as broker, broker.SimpleQueue(name) as queue:

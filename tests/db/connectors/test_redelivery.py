@@ -251,6 +251,7 @@ def test_run_stops_if_its_connector_cannot_observe_the_canaries(observed_run):
 def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_receipt(memory, operator, configure):
     queue_name = f"orders-{uuid4()}"
     publish("test.N", {"id": 1}, destination=queue_name, max_attempts=1)
+    configure(TRANSPORT_MAX_WAIT_SECONDS=1e-6)
     drain("wh_outbox")  # There is no route yet.
     configure(ROUTES={queue_name: {"transport": "kombu", "url": "memory://"}})
 

@@ -59,7 +59,9 @@ def test_every_inbox_insert_and_delete_is_counted(handlers, sql):
 
 
 @pytest.mark.django_db
-def test_sources_are_counted_separately(handlers):
+def test_sources_are_counted_separately(handlers, configure):
+    configure(TRANSPORT_MAX_WAIT_SECONDS=1e-6)
+
     @projects("test_totals", "test.Added", "test.Refused")
     def total(message):
         if message.type == "test.Refused":

@@ -155,8 +155,8 @@ def test_unblock_reports_whether_the_stream_was_blocked(steps, sql):
     assert sql("SELECT queues_unblock_stream('wh_inbox', gen_random_uuid())") == [{"queues_unblock_stream": False}]
 
 
-def test_outbox_stream_is_blocked_for_configured_types(settings, sql):
-    settings.QUEUES = {**settings.QUEUES, "ROUTES": {"here": "inbox"}, "HOLD_OUTBOX_TYPES": ["bank.*"]}
+def test_outbox_stream_is_blocked_for_configured_types(configure):
+    configure(ROUTES={"here": "inbox"}, HOLD_OUTBOX_TYPES=["bank.*"], TRANSPORT_MAX_WAIT_SECONDS=1e-6)
     for stream, name in (("a", "bank.Paid"), ("b", "shop.Seen")):
         publish(name, 1, destination="nowhere", stream=stream, max_attempts=1)
         publish(name, 2, destination="here", stream=stream)

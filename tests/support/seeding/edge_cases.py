@@ -104,7 +104,7 @@ def _errors_for_each_cause() -> Iterator[SampleError]:
     )
     yield _build_error("Moved by olga: duplicates of last week's import", cause=Cause.OPERATOR, attempts=0)
     yield _build_error(
-        "queues.core.exceptions.NoRoute: no transport is routed to shop.warehosue",
+        "DestinationMissing: there is no queue shop.warehosue on the broker",
         source="wh_outbox",
         destination="shop.warehosue",
         message_type="shop.OrderPlaced",

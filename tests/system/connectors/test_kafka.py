@@ -305,7 +305,7 @@ def test_failed_recovery_that_a_restored_database_does_not_know_warns_of_its_cop
 
 
 def test_recovered_outbox_message_that_fails_in_a_consumer_gets_that_consumers_letter(source, settings, lea):
-    settings.QUEUES = {**settings.QUEUES, "ROUTES": {}}
+    settings.QUEUES = {**settings.QUEUES, "ROUTES": {}, "TRANSPORT_MAX_WAIT_SECONDS": 1e-6}
     publish("shop.Paid", 1, destination=source.topic, max_attempts=1)
     drain("wh_outbox")
     settings.QUEUES = {**settings.QUEUES, "ROUTES": {"*": {"transport": "kafka", "servers": source.servers}}}

@@ -179,14 +179,15 @@ def test_delayed_message_is_not_published_early():
 
 
 @pytest.mark.django_db
-def test_unroutable_message_is_dead_lettered_after_max_attempts(sql):
+def test_unroutable_message_is_dead_lettered_after_the_longest_wait(sql, configure):
+    configure(TRANSPORT_MAX_WAIT_SECONDS=1e-6)
     message_id = publish("test.Paid", 1, destination="nowhere", max_attempts=2).message_id
     drain(OUTBOX)
 
     row = OutboxMessage.objects.get()
     assert row.attempts == 1
     assert row.scheduled_for > row.created_at + timedelta(seconds=2)
-    assert 'no transport publishes to the destination "nowhere"' in row.error
+    assert 'no route for the destination "nowhere"' in row.error
 
     make_messages_due(sql)
     drain(OUTBOX)
