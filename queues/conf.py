@@ -89,6 +89,8 @@ class QueueSettings:
     """A lower bound on the `max_attempts` of handlers and messages."""
     max_attempts_override: PerSourceLimit = None
     """An upper bound on the `max_attempts` of handlers and messages."""
+    max_delays_override: PerSourceLimit = None
+    """An upper bound on the `max_delays` of handlers and messages."""
     backoff_base_seconds: float = 5
     """The wait after the first failed attempt."""
     backoff_factor: float = 2
@@ -192,6 +194,8 @@ class QueueSettings:
                 _check_integer(name, value, 1, 2**31 - 1)
         if floor is not None and ceiling is not None and floor > ceiling:
             raise InvalidSetting("MIN_ATTEMPTS_OVERRIDE", floor, f"at most MAX_ATTEMPTS_OVERRIDE ({ceiling})")
+        if (delay_ceiling := self._get_for_source("max_delays_override", source)) is not None:
+            _check_integer("MAX_DELAYS_OVERRIDE", delay_ceiling, 0, 2**31 - 1)
         self.get_retry_limits(source)  # Validates MAX_ATTEMPTS and MAX_DELAYS.
         if self.log_mode(source) not in LOG_MODES:
             raise InvalidSetting("DELIVERY_LOG", self.log_mode(source), f"one of {', '.join(LOG_MODES)}")
@@ -221,7 +225,8 @@ class QueueSettings:
             limits = handler.get_retry_limits(limits)
         floor = self._get_for_source("min_attempts_override", source)
         ceiling = self._get_for_source("max_attempts_override", source)
-        return limits.clamped(max_attempts, max_delays, floor, ceiling)
+        delay_ceiling = self._get_for_source("max_delays_override", source)
+        return limits.clamped(max_attempts, max_delays, floor, ceiling, delay_ceiling)
 
     def get_celery_queue(self, role: str) -> str:
         """Return the name of the Celery queue for a key of `DEFAULT_CELERY_QUEUES`."""

@@ -133,9 +133,14 @@ class RetryLimits:
                 raise InvalidSetting(name, value, f"an integer of at least {minimum}, or None for no limit")
 
     def clamped(
-        self, row_max_attempts: int | None, row_max_delays: int | None, floor: int | None, ceiling: int | None
+        self,
+        row_max_attempts: int | None,
+        row_max_delays: int | None,
+        floor: int | None,
+        ceiling: int | None,
+        delay_ceiling: int | None = None,
     ) -> "RetryLimits":
-        """Override these limits with those stored on a message, and keep the attempts between floor and ceiling."""
+        """Override these limits with those stored on a message, and keep the results within their bounds."""
         max_attempts, max_delays = self.max_attempts, self.max_delays
         if row_max_attempts is not None:
             max_attempts = None if row_max_attempts == NO_LIMIT else row_max_attempts
@@ -145,6 +150,8 @@ class RetryLimits:
             max_attempts = max(max_attempts, floor)
         if ceiling is not None:
             max_attempts = ceiling if max_attempts is None else min(max_attempts, ceiling)
+        if delay_ceiling is not None:
+            max_delays = delay_ceiling if max_delays is None else min(max_delays, delay_ceiling)
         return RetryLimits(max_attempts=max_attempts, max_delays=max_delays)
 
 

@@ -41,6 +41,7 @@ INVALID_VALUES = {
     "MIN_ATTEMPTS_OVERRIDE": [0],
     "MAX_ATTEMPTS_OVERRIDE": [0],
     "MAX_DELAYS": [-1, {"broker": 3}],
+    "MAX_DELAYS_OVERRIDE": [-1, True, "3", {"broker": 3}],
     "MAX_CONNECTIONS": [1, 2.5],
     "RENEWAL_SECONDS": [0, 30],
     "DELIVERY_LOG": ["some", None, {"inbox": "some"}, {"Inbox": "all"}],

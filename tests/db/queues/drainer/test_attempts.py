@@ -69,6 +69,18 @@ def test_overrides_bound_the_limit_of_a_message(inbox, configure, max_attempts, 
     assert len(inbox.calls) == DeadLetter.objects.get().attempts_when_dlq == calls
 
 
+@pytest.mark.parametrize(("max_delays", "delays"), [(1, 1), (9, 3), (NO_LIMIT, 3), (None, 3)])
+def test_override_bounds_the_delays_of_a_message(inbox, configure, max_delays, delays):
+    configure(MAX_DELAYS_OVERRIDE=3)
+    inbox.side_effect = always_delay
+    inbox.put(max_delays=max_delays)
+    inbox.drain_repeatedly(5)
+
+    letter = DeadLetter.objects.get()
+    assert letter.cause == Cause.DELAY_CAP
+    assert letter.delays_when_dlq == delays
+
+
 @pytest.mark.parametrize(("new_limit", "calls"), [(1, 2), (5, 5)], ids=["lowered", "raised"])
 def test_changed_limit_applies_to_queued_messages(inbox, configure, new_limit, calls):
     configure(MAX_ATTEMPTS=3)
