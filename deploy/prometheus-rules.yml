@@ -66,7 +66,7 @@ groups:
         annotations:
           summary: No running code has a stored perspective, event type or hook. The Queues page names it.
       - alert: DeadlettersPerspectiveNeedsAttention
-        expr: max by (perspective, state) (deadletters_perspective_state{state=~"possible_rename|needs_rebuild|rebuild_stopped|event_stopped"}) == 1
+        expr: max by (perspective, state) (deadletters_perspective_state{state=~"possible_rename|needs_rebuild|event_stopped"}) == 1
         for: 15m
         labels: {severity: ticket}
         annotations:

@@ -24,6 +24,7 @@ COPY_LABELS = {
     "groups": _("Group samples"),
     "merged_groups": _("Samples of merged groups"),
     "notes": _("Mentions in other notes"),
+    "latest_notes": _("Latest notes of other letters"),
     "runs": _("Recovery runs"),
     "saved_views": _("Saved views"),
     "lifted_holds": _("Lifted legal holds"),
@@ -51,7 +52,7 @@ KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
     ),
     "events": (
         _("Stored events and their streams, which belong to your application."),
-        ("wh_event_store", "wh_perspective_cursors", "queues_pending_rebuilds", "queues_dead_events"),
+        ("wh_event_store", "wh_perspective_cursors", "queues_dead_events"),
     ),
     "message_ids": (
         _("Message IDs that equal the ID. They are kept until they expire, so that duplicates are recognised."),

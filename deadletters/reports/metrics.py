@@ -114,9 +114,9 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
         age.add_metric([name], _get_age(status.oldest_queued_at, now))
         blocked.add_metric([name], status.blocked_streams)
         if progress := status.progress:
-            remaining.add_metric([name, progress.unit], progress.remaining)
+            remaining.add_metric([name, "events"], progress.remaining)
             if progress.done is not None:
-                done.add_metric([name, progress.unit], progress.done)
+                done.add_metric([name, "events"], progress.done)
     yield from (states, lag, age, blocked, remaining, done)
     yield GaugeMetricFamily(
         "deadletters_missing_subscriptions", "Subscriptions that no running code has.", len(summary.missing)

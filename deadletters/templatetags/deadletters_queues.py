@@ -30,7 +30,6 @@ _PERSPECTIVE_STATES = {
     State.POSSIBLE_RENAME: ("health-bad", "warning", gettext_lazy("Possible rename")),
     State.MISSING_TYPE: ("health-bad", "warning", gettext_lazy("Missing type")),
     State.NEEDS_REBUILD: ("health-bad", "warning", gettext_lazy("Needs rebuild")),
-    State.REBUILD_STOPPED: ("health-bad", "warning", gettext_lazy("Rebuild stopped")),
     State.BLOCKED: ("message-held", "state-held", gettext_lazy("Blocked")),
     State.PAUSED: ("message-paused", "pause", gettext_lazy("Paused")),
     State.EVENT_STOPPED: ("message-paused", "pause", gettext_lazy("Event stopped")),

@@ -42,6 +42,8 @@ class MessageMeta(NamedTuple):
         max_attempts: The limit on failed attempts, or None if unlimited.
         dead_letter_id: The dead letter that is being recovered, if any.
         version: For an event, its number within the stream, starting at 1.
+        is_replay: True for an earlier event that a catch-up, a rebuild or a rewind applies, or that `read_stream`
+            returns. Retries and recoveries keep the value, so a perspective commits an event as live at most once.
     """
 
     attempts: int
@@ -55,6 +57,7 @@ class MessageMeta(NamedTuple):
     max_attempts: int | None
     dead_letter_id: UUID | None
     version: int | None = None
+    is_replay: bool = False
 
 
 class Message(NamedTuple):

@@ -123,8 +123,6 @@ class Projection:
             return "has streams that share data, so one stream cannot be rewound. Replace rewind= with reset=."
         if self.is_sequential and self.handler.concurrency > 1:
             return "applies one event at a time. Remove concurrency=."
-        if self.reset and self.rewind:
-            return "has two ways to be rebuilt. Remove reset=, or remove rewind= if its streams share data."
         if self.reset and self.independent_streams is None:
             return "has reset=, but does not say whether its streams share data. Add independent_streams=."
         if self.perspective in self.former_names:
@@ -194,6 +192,12 @@ class Registry:
         """
         stored = [names for names in self.stored_renames if not all(map(self._is_registered, names))]
         return _follow_renames(types, [*self.renames.items(), *stored])
+
+    def get_current_name(self, message_type: str) -> str:
+        """Return this build's name for a type: the newest one that it declares, or else one that it registers."""
+        names = self.with_other_names([message_type])
+        newest = [name for name in names if name in self.renames.values() and name not in self.renames]
+        return next(iter(newest or filter(self._is_registered, names)), message_type)
 
     def _is_registered(self, name: str) -> bool:
         return name in self._handlers or any(name in each.event_types for each in self._projections.values())
@@ -394,7 +398,8 @@ def projects(
         commutative: Events may be applied in any order.
         rewind: A function that takes a stream ID and deletes the perspective's data for that stream. It is called
             before the stream's events are applied again, by a recovery or a rebuild.
-        reset: A function that deletes all of the perspective's data. Only `manage.py queues rebuild` calls it.
+        reset: A function that deletes all of the perspective's data. A whole rebuild calls it, or without it, calls
+            `rewind` for every stream.
 
     Raises:
         InvalidSetting: An argument is invalid.
@@ -435,7 +440,8 @@ def rename_type(former_name: str, name: str) -> None:
     """Declare that a message or event type has a new name. Call it in a `handlers` module.
 
     Handlers, hooks and projections then receive the messages of both names. Handlers and projections see the name that
-    they registered as `message.type`. The rename is stored, so it also applies to a build that is rolled back.
+    they registered as `message.type`, and `read_stream` gives the new name. The rename is stored, so it also applies to
+    a build that is rolled back.
 
     Raises:
         InvalidSetting: A name is invalid.

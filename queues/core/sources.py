@@ -11,6 +11,9 @@ SOURCES = (INBOX, OUTBOX, PERSPECTIVES)
 
 STOPPED_UNTIL = datetime(9000, 1, 1, tzinfo=UTC)
 """The due time of a message that an operator has stopped."""
+CATCHING_UP = 8
+"""The flag, in the `status` of a queued event, which says that a catch-up has queued it. Its letter keeps the flag."""
+
 ALL_STREAMS = UUID("ffffffff-ffff-ffff-ffff-ffffffffffff")
 """The `stream_id` under which a sequential perspective queues, blocks and dead-letters the events of every stream."""
 SHORT_NAMES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspectives"}

@@ -192,6 +192,7 @@ def _build_message(delivery: Delivery, body: Body, message_type: str) -> Message
             max_attempts=delivery.limits.max_attempts,
             dead_letter_id=row.dead_letter_id,
             version=body.version,
+            is_replay=body.is_replay,
         ),
     )
 

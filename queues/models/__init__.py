@@ -9,7 +9,6 @@ from queues.models.counters import CounterDelta, CounterTotal
 from queues.models.events import (
     DeadEvent,
     DeadLetterSubscription,
-    PendingRebuild,
     Perspective,
     PerspectiveCursor,
     PerspectiveSubscription,
@@ -37,7 +36,6 @@ __all__ = [
     "OutboxMessage",
     "PauseKind",
     "PayloadRow",
-    "PendingRebuild",
     "PendingWakeup",
     "Perspective",
     "PerspectiveCursor",

@@ -90,6 +90,7 @@ class RebuildReason(models.TextChoices):
     OVERTAKEN = "overtaken", _("Later events have overtaken a dead-lettered event.")
     TWO_NAMES = "two_names", _("It has also applied events under another name.")
     BUILD_CHANGED = "build_changed", _("Its code may have changed during its last rebuild.")
+    UNFINISHED = "unfinished", _("Its last rebuild had not finished when Deadletters was upgraded.")
 
 
 class Perspective(models.Model):
@@ -106,10 +107,7 @@ class Perspective(models.Model):
             have not been listed yet.
         is_new: It has not run since it was created or returned from retirement.
         catch_up_total: The number of events in the current catch-up, or None if there is none.
-        reset_build: If that catch-up is a rebuild, the build that has called `reset`.
-        rewind_total: The number of streams in the latest rebuild with `rewind`. See `PendingRebuild`.
-        rewind_build: The build that started that rebuild, unless some streams have failed.
-        rewind_expiry: Renewed while the command is working on that rebuild.
+        reset_build: If that catch-up is a rebuild, the build that has emptied the read model.
     """
 
     key = models.CharField(primary_key=True, max_length=200)
@@ -123,9 +121,6 @@ class Perspective(models.Model):
     rebuild_reason = models.TextField(choices=RebuildReason, blank=True, default="")
     catch_up_total = models.BigIntegerField(null=True)
     reset_build = models.TextField(blank=True, default="")
-    rewind_total = models.BigIntegerField(default=0)
-    rewind_build = models.TextField(blank=True, default="")
-    rewind_expiry = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "queues_perspectives"
@@ -161,10 +156,6 @@ class Perspective(models.Model):
     def catch_up_blocks(self) -> models.QuerySet[StreamBlock]:
         """The blocks of the letters that belong among `catch_up_events`."""
         return StreamBlock.objects.filter(queue=self.queue.name, position__lt=0)
-
-    @property
-    def pending_rebuilds(self) -> models.QuerySet["PendingRebuild"]:
-        return PendingRebuild.objects.filter(perspective_name=self.key)
 
 
 class DeadEvent(models.Model):
@@ -254,15 +245,3 @@ class DeadLetterSubscription(models.Model):
         constraints = [
             models.UniqueConstraint(name="queues_dead_letter_subscriptions_unique", fields=["message_type"]),
         ]
-
-
-class PendingRebuild(models.Model):
-    """A stream that `manage.py queues rebuild` has yet to rebuild. Deleted in the transaction that rebuilds it."""
-
-    pk = models.CompositePrimaryKey("perspective_name", "stream_id")
-    perspective_name = models.TextField()
-    stream_id = models.UUIDField()
-
-    class Meta:
-        db_table = "queues_pending_rebuilds"
-        required_db_vendor = "postgresql"

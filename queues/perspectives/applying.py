@@ -173,4 +173,4 @@ def get_dead_event_ids(key: str, stored: QuerySet[StoredEvent]) -> set[UUID]:
 def reapply_event(projection: Projection, event: StoredEvent) -> None:
     """Call a projection with an event from the event store. Does not advance the cursor."""
     event_type = registry.with_other_names(projection.event_types)[event.event_type]
-    call(projection.handler.function, build_message(event)._replace(type=event_type))
+    call(projection.handler.function, build_message(event, event_type))

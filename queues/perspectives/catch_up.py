@@ -18,7 +18,7 @@ from django.db.models.functions import Now
 from psycopg import errors
 
 from queues.conf import conf, dead_letter_store
-from queues.db import execute, fetch_value, set_lock_timeout
+from queues.db import fetch_value, set_lock_timeout
 from queues.logs import get_logger
 from queues.models import Perspective, RebuildReason, Stage, Stream
 from queues.perspectives.missing import find_possible_former_names
@@ -35,7 +35,7 @@ _IS_IN_PROGRESS_SQL = "SELECT stage <> 'running' OR catch_up_total IS NOT NULL F
 
 def stop_running(perspective: Perspective, stage: Stage) -> None:
     """Save a perspective, which the caller has locked, in a new stage. Events that are being applied roll back."""
-    execute("SELECT pg_advisory_xact_lock(queues_claim_lock(%s))", [perspective.key])
+    events.lock_claims(perspective.key)
     perspective.stage = stage
     perspective.end_position = perspective.awaited_transactions = None
     perspective.save()

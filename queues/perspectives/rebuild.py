@@ -1,32 +1,27 @@
-"""Rebuild a perspective from the event store, in one of two ways.
+"""Rebuild a perspective from the event store.
 
-With `reset`, one transaction empties the read model and the cursors. The perspective then catches up like a new one.
+For a whole rebuild, one transaction empties the read model and the cursors. The perspective then catches up like a new
+one, so an event that fails gets a letter.
 
-With `rewind`, each stream is emptied and reapplied in one transaction, so readers see either its old state or its new
-state, and a crash leaves no stream half rebuilt. The `PendingRebuild` table lists the remaining streams. Queued events
-are left to drainers.
+A single stream is rewound and applied again in one transaction, so readers see either its old state or its new state.
+Its queued events are left to drainers.
 
-Neither way applies events that are dead-lettered or were given up.
+Neither applies events that are dead-lettered or were given up.
 """
 
-import math
-import time
-from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import timedelta
 from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Max, Min, Q
-from django.db.models.functions import Now
 
 from queues.conf import conf
 from queues.core.calling import call
 from queues.core.exceptions import QueuesError
 from queues.core.registry import Projection
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES
-from queues.db import execute, set_lock_timeout
-from queues.models import PendingRebuild, Perspective, Stage, Stream
+from queues.db import set_lock_timeout
+from queues.models import Perspective, Stage, StoredEvent, Stream
 from queues.perspectives import catch_up
 from queues.perspectives.applying import (
     find_unknown_types,
@@ -40,9 +35,6 @@ from queues.store import events
 from queues.workers import wakeups
 
 LOCK_TIMEOUT_SECONDS = 30.0
-PAGE_SIZE = 1_000
-PROGRESS_TIMEOUT = timedelta(minutes=2)
-"""A rebuild with `rewind` counts as stopped if it reports no progress for this long."""
 
 
 class RebuildError(QueuesError):
@@ -72,32 +64,26 @@ def check_build(projection: Projection, perspective: Perspective) -> None:
         )
 
 
-def can_resume(perspective: Perspective, started_by: str) -> bool:
+def can_resume(perspective: Perspective) -> bool:
     """Return True if the finished part of a rebuild is known to be what this build would produce."""
-    return is_this_build(started_by) and not perspective.rebuild_reason
-
-
-def _lock(key: str) -> Perspective:
-    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
-    return Perspective.objects.select_for_update().get(key=key)
+    return is_this_build(perspective.reset_build) and not perspective.rebuild_reason
 
 
 @transaction.atomic
 def reset(projection: Projection, key: str) -> None:
-    """Empty a read model with the projection's `reset` function, and start a catch-up. An error changes nothing.
+    """Empty a read model, and start a catch-up. An error, also one of the projection's own, changes nothing.
 
     Raises:
-        RebuildError: See `check_build`.
+        RebuildError: The read model cannot be emptied. See also `check_build`.
         OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
     """
-    assert projection.reset is not None
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
     events.lock_for_rebuild(key, ALL_STREAMS)
-    perspective = _lock(key)
+    perspective = Perspective.objects.select_for_update().get(key=key)
     check_build(projection, perspective)
-    call(projection.reset)
+    events.lock_claims(key)  # Emptying can take long, and each claimed event would use up its delays meanwhile.
+    _empty_read_model(projection, perspective)
     perspective.cursors.delete()
-    perspective.pending_rebuilds.delete()
     is_queued_as_before = perspective.stage == Stage.RUNNING and perspective.is_sequential == projection.is_sequential
     perspective.is_sequential = projection.is_sequential
     perspective.start_position = get_start_position(projection, perspective)
@@ -110,56 +96,21 @@ def reset(projection: Projection, key: str) -> None:
     wakeups.wake(PERSPECTIVES)
 
 
-@transaction.atomic
-def separate_streams(key: str) -> None:
-    """Let the streams of a sequential perspective run in parallel. A deploy never does: it may be a rollback."""
-    perspective = _lock(key)
-    perspective.is_sequential = False
-    catch_up.stop_running(perspective, Stage.PREPARING)
-
-
-@transaction.atomic
-def mark_all_pending(projection: Projection, key: str) -> None:
-    """Mark every stream that has an event of the perspective's types, or a cursor from an earlier version of it."""
-    perspective = _lock(key)
-    perspective.start_position = get_start_position(projection, perspective)
-    execute(
-        """
-        INSERT INTO queues_pending_rebuilds (perspective_name, stream_id)
-        SELECT %(key)s, stream_id FROM (
-            SELECT e.stream_id FROM wh_event_store e JOIN queues_perspective_subscriptions s USING (event_type)
-             WHERE s.perspective_name = %(key)s AND e.position > %(start)s
-            UNION
-            SELECT stream_id FROM wh_perspective_cursors WHERE perspective_name = %(key)s
-        ) streams
-        ORDER BY stream_id
-        ON CONFLICT DO NOTHING
-        """,
-        {"key": key, "start": perspective.start_position},
-    )
-    perspective.rebuild_reason, perspective.rewind_build = "", conf().generation
-    perspective.rewind_total = perspective.pending_rebuilds.count()
-    perspective.save()
-
-
-def report_progress(key: str, *, is_running: bool) -> None:
-    """Record whether a command is working on the pending streams."""
-    Perspective.objects.filter(key=key).update(rewind_expiry=Now() + PROGRESS_TIMEOUT if is_running else None)
-
-
-def iter_pending(key: str) -> Iterator[UUID]:
-    """Yield the id of each pending stream once, and report that the rebuild is running."""
-    reported_at = -math.inf
-    pending = PendingRebuild.objects.filter(perspective_name=key)
-    stream_ids = pending.order_by("stream_id").values_list("stream_id", flat=True)
-    page = list(stream_ids[:PAGE_SIZE])
-    while page:
-        for stream_id in page:
-            if time.monotonic() >= reported_at + 1:
-                report_progress(key, is_running=True)
-                reported_at = time.monotonic()
-            yield stream_id
-        page = list(stream_ids.filter(stream_id__gt=page[-1])[:PAGE_SIZE])
+def _empty_read_model(projection: Projection, perspective: Perspective) -> None:
+    if projection.reset:
+        call(projection.reset)
+    elif projection.rewind:
+        stored = StoredEvent.objects.filter(
+            event_type__in=perspective.subscriptions.values("event_type"),
+            position__gt=get_start_position(projection, perspective),
+        )
+        # A stream can have a cursor only, from a type that has been retired since.
+        streams = stored.values_list("stream_id").union(perspective.cursors.values_list("stream_id"))
+        for (stream_id,) in streams.iterator():
+            call(projection.rewind, stream_id)
+    elif perspective.cursors.exists():
+        options = "reset=" if projection.is_sequential else "reset= or rewind="
+        raise RebuildError(f"Pass {options} to @projects, so that a rebuild can delete the existing data first.")
 
 
 @transaction.atomic
@@ -167,7 +118,7 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     """Reset one stream with the projection's `rewind` function and apply its events again.
 
     Appends to the stream continue meanwhile, and drainers delay its events. Any exception, including one raised by
-    the projection, rolls the stream back to its previous state and leaves it pending.
+    the projection, rolls the stream back to its previous state.
 
     Raises:
         RebuildError: The stream cannot be reset, or its events cannot be applied in order yet.
@@ -215,5 +166,4 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
         applied, last_event = applied + 1, event
     if last_event is not None:
         events.advance_cursor(key, stream_id, last_event.event_id, last_event.version)
-    PendingRebuild.objects.filter(perspective_name=key, stream_id=stream_id).delete()
     return RebuiltStream(applied=applied, dead_lettered=len(dead_event_ids), is_blocked=is_blocked)

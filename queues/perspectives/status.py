@@ -4,7 +4,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import Literal
 
 from django.db.models import Q
 
@@ -26,10 +25,7 @@ SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped, queued.ha
                SELECT FROM wh_perspective_events w
                 WHERE w.perspective_name = p.key AND w.processed_at IS NULL AND w.position < 0
                   AND (p.catch_up_total IS NOT NULL OR p.stage <> 'running')
-                LIMIT %(progress_cap)s + 1) w) AS catch_up_events,
-       (SELECT count(*) FROM (
-               SELECT FROM queues_pending_rebuilds r WHERE r.perspective_name = p.key
-                LIMIT %(progress_cap)s + 1) r) AS pending_streams
+                LIMIT %(progress_cap)s + 1) w) AS catch_up_events
   FROM queues_perspectives p CROSS JOIN LATERAL (
        SELECT count(*) AS lag, min(w.created_at) AS oldest_queued_at,
               bool_or(w.scheduled_for >= queues_never()) AS has_stopped,
@@ -51,8 +47,6 @@ class State(StrEnum):
     MISSING_TYPE = "missing_type"
     """The running code lacks one of its event types."""
     NEEDS_REBUILD = "needs_rebuild"
-    REBUILD_STOPPED = "rebuild_stopped"
-    """Streams remain to be rebuilt, and no command is working on them."""
     EVENT_STOPPED = "event_stopped"
     """An operator has stopped one of its events."""
     BLOCKED = "blocked"
@@ -82,13 +76,12 @@ class Progress:
         remaining: Counted up to PROGRESS_CAP + 1.
     """
 
-    unit: Literal["events", "streams"]
     total: int | None
     remaining: int
 
     @property
     def done(self) -> int | None:
-        """The number of finished events or streams, or None if that is unknown."""
+        """The number of finished events, or None if that is unknown."""
         if self.total is None or self.remaining > PROGRESS_CAP:
             return None
         return max(self.total - self.remaining, 0)
@@ -131,7 +124,6 @@ class _SharedFacts:
         paused: The keys of the paused perspectives. "" pauses all of them.
     """
 
-    now: datetime
     missing: Sequence[MissingSubscription]
     with_letters: set[str]
     given_up: Mapping[str, int]
@@ -157,9 +149,7 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
     pauses = SourcePause.objects.filter(Q(until=None) | Q(until__gt=now), source=PERSPECTIVES)
     paused = set(pauses.values_list("value", flat=True))
-    shared = _SharedFacts(
-        now=now, missing=missing, with_letters=with_letters, given_up=given_up, workers=workers, paused=paused
-    )
+    shared = _SharedFacts(missing=missing, with_letters=with_letters, given_up=given_up, workers=workers, paused=paused)
 
     statuses = []
     for perspective in perspectives:
@@ -186,20 +176,18 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
     if stage == Stage.RETIRED:
         return [State.RETIRED]
     is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and counts.catch_up_events)
-    is_rewinding = counts.pending_streams and perspective.rewind_expiry and perspective.rewind_expiry > shared.now
     conditions = {
         State.MISSING: any(each.key == key and not each.type for each in shared.missing),
         State.POSSIBLE_RENAME: stage == Stage.POSSIBLE_RENAME,
         State.MISSING_TYPE: missing_types,
         State.NEEDS_REBUILD: perspective.rebuild_reason,
-        State.REBUILD_STOPPED: counts.pending_streams and not is_rewinding,
         State.EVENT_STOPPED: counts.has_stopped,
         State.BLOCKED: counts.blocked_streams,
         State.PAUSED: shared.paused & {key, ""},
         State.NO_WORKER: (counts.lag or is_catching_up) and not shared.workers.get_event_types(perspective.names),
         State.RETRYING: counts.has_retries,
         State.AWAITING_TRANSACTIONS: perspective.awaited_transactions,
-        State.REBUILDING: is_rewinding or (is_catching_up and perspective.reset_build),
+        State.REBUILDING: is_catching_up and perspective.reset_build,
         State.CATCHING_UP: is_catching_up and not perspective.reset_build,
         State.DEAD_LETTERS: key in shared.with_letters and not counts.blocked_streams,
     }
@@ -211,11 +199,8 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
 def _get_progress(perspective: Perspective, counts: Row) -> Progress | None:
     if perspective.stage == Stage.RETIRED:
         return None
-    if counts.pending_streams:
-        total = max(perspective.rewind_total, counts.pending_streams)
-        return Progress(unit="streams", total=total, remaining=counts.pending_streams)
     if perspective.stage == Stage.PREPARING:
-        return Progress(unit="events", total=None, remaining=counts.catch_up_events)
+        return Progress(total=None, remaining=counts.catch_up_events)
     if counts.catch_up_events:
-        return Progress(unit="events", total=perspective.catch_up_total, remaining=counts.catch_up_events)
+        return Progress(total=perspective.catch_up_total, remaining=counts.catch_up_events)
     return None

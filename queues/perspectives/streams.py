@@ -11,11 +11,12 @@ from queues.conf import conf
 from queues.core.exceptions import InvalidMessage, VersionConflict
 from queues.core.messages import Message, MessageMeta, NewMessage, stream_uuid
 from queues.core.payloads import decode_payload, read_metadata
+from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES
 from queues.inbox import build_row
 from queues.models import StoredEvent
 from queues.store import events
-from queues.workers import wakeups
+from queues.workers import renames, wakeups
 
 MAX_VERSION = 2**31 - 1
 
@@ -32,8 +33,8 @@ class Appended:
 class EventStream:
     """A stream as `read_stream` found it. Iterating over it yields its events in order, each as a `Message`.
 
-    Events are loaded a page at a time, and have the type with which they were appended. An event whose payload cannot
-    be decoded raises `PayloadUnreadable`.
+    Events are loaded a page at a time, and a renamed type has its new name. An event whose payload cannot be
+    decoded raises `PayloadUnreadable`.
 
     Attributes:
         stream_id: The stream's ID.
@@ -45,7 +46,9 @@ class EventStream:
 
     def __iter__(self) -> Iterator[Message]:
         stored = StoredEvent.objects.filter(stream_id=self.stream_id, version__lte=self.version)
-        return map(build_message, events.iter_events(stored))
+        renames.load()
+        for event in events.iter_events(stored):
+            yield build_message(event, registry.get_current_name(event.event_type))
 
 
 def append_event(
@@ -104,13 +107,13 @@ def read_stream(stream: str | UUID) -> EventStream:
     return EventStream(stream_id=stream_id, version=last["version"])
 
 
-def build_message(event: StoredEvent) -> Message:
-    """Convert a stored event. It does not come from a queue, so its metadata is a first attempt at position 0."""
+def build_message(event: StoredEvent, event_type: str) -> Message:
+    """Convert a stored event. It does not come from a queue, so it is a replay, in its first attempt."""
     metadata = read_metadata(event.metadata, conf().max_payload_depth)
     raw_payload = None if event.envelope_raw is None else bytes(event.envelope_raw)
     return Message(
         id=event.event_id,
-        type=event.event_type,
+        type=event_type,
         payload=decode_payload(event.event_data, raw_payload, limits=conf().payload_limits()),
         headers=metadata.get("headers") or {},
         raw=raw_payload,
@@ -126,5 +129,6 @@ def build_message(event: StoredEvent) -> Message:
             max_attempts=None,
             dead_letter_id=None,
             version=event.version,
+            is_replay=True,
         ),
     )

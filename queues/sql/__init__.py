@@ -13,7 +13,7 @@ from typing import Any
 from django.db.migrations import RunSQL
 
 from queues.core.outcomes import FailureReason
-from queues.core.sources import ALL_STREAMS
+from queues.core.sources import ALL_STREAMS, CATCHING_UP
 
 SQL_DIR = Path(__file__).parent
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
@@ -95,6 +95,7 @@ def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
 CONSTANTS = {
     **name_constants(FailureReason),
     "all_streams": f"'{ALL_STREAMS}'::uuid",
+    "catching_up": str(CATCHING_UP),
     # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
     "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
 }

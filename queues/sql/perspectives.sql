@@ -66,9 +66,10 @@ BEGIN
     WITH batch AS MATERIALIZED (
         SELECT * FROM queues_list_events(p_key, p_type, p_after, v_perspective.end_position, p_limit)
     ), queued AS (
-        INSERT INTO wh_perspective_events (event_work_id, stream_id, perspective_name, event_id, envelope_bytes, position)
+        INSERT INTO wh_perspective_events (
+               event_work_id, stream_id, perspective_name, event_id, envelope_bytes, position, status)
         SELECT gen_random_uuid(), queues_queue_stream(v_perspective.is_sequential, e.stream_id), p_key, e.event_id,
-               e.bytes, queues_catch_up_position(e.position)
+               e.bytes, queues_catch_up_position(e.position), {{catching_up}}
           FROM batch e WHERE NOT (e.is_dead OR e.is_queued OR e.is_passed)
             ON CONFLICT DO NOTHING
     )

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from queues.core.dead_letters import LoadedRecovery
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.core.sources import CATCHING_UP, INBOX, OUTBOX, PERSPECTIVES
 from queues.db import as_dict, fetch_all, uuid_array
 
 
@@ -17,6 +17,7 @@ class Body(NamedTuple):
         message_type: None if a perspective's row refers to an event that is not in the event store.
         waited: How long an event has been queued, or how long an outbox message has waited for its destination.
         event_id, stream_id, version: Set for events. A sequential perspective queues them under another stream ID.
+        is_replay: A catch-up has queued the event.
         destination, scope, is_event, flags: Set for outbox messages.
         recovery: Set for a recovered outbox message.
     """
@@ -32,6 +33,7 @@ class Body(NamedTuple):
     event_id: UUID | None = None
     stream_id: UUID | None = None
     version: int | None = None
+    is_replay: bool = False
     destination: str | None = None
     scope: str | None = None
     is_event: bool = False
@@ -53,15 +55,15 @@ _QUERIES = {
           FROM wh_outbox o LEFT JOIN queues_circuits c ON c.name = o.destination
          WHERE o.message_id = ANY ((SELECT %s)::uuid[])
     """,
-    PERSPECTIVES: """
+    PERSPECTIVES: f"""
         SELECT w.position, coalesce(e.event_data::text, '') AS event_data,
-               coalesce(e.metadata::text, '{}') AS metadata, e.envelope_raw,
+               coalesce(e.metadata::text, '{{}}') AS metadata, e.envelope_raw,
                coalesce(e.created_at, w.created_at) AS sent_at, w.error, w.failure_detail::text,
                e.event_type AS message_type, clock_timestamp() - w.created_at AS waited,
-               w.event_id, e.stream_id, e.version
+               w.event_id, e.stream_id, e.version, w.status & {CATCHING_UP} <> 0 AS is_replay
           FROM wh_perspective_events w LEFT JOIN wh_event_store e ON e.event_id = w.event_id
          WHERE w.event_work_id = ANY ((SELECT %s)::uuid[])
-    """,
+    """,  # noqa: S608 - a constant
 }
 
 

@@ -54,6 +54,11 @@ def lock_for_rebuild(perspective: str, stream_id: UUID) -> None:
     execute("SELECT pg_advisory_xact_lock(queues_rebuild_lock(%s, %s))", [perspective, stream_id])
 
 
+def lock_claims(perspective: str) -> None:
+    """Keep drainers from claiming the perspective's events until the transaction ends."""
+    execute("SELECT pg_advisory_xact_lock(queues_claim_lock(%s))", [perspective])
+
+
 def get_cursor_version(perspective: str, stream_id: UUID) -> int:
     """Return the highest version of the stream that the perspective has applied, or 0 if there is none."""
     sql = "SELECT version FROM wh_perspective_cursors WHERE perspective_name = %s AND stream_id = %s"

@@ -1,17 +1,16 @@
 """Helpers for tests that use the `project` fixture."""
 
 import json
-from uuid import uuid4
 
 from django.db.models import F
 
 from queues import Terminal, append_event, projects
+from queues.conf import conf
 from queues.core.messages import stream_uuid
 from queues.core.registry import registry
 from queues.models import (
     DeadLetterSubscription,
     InboxMessage,
-    PendingRebuild,
     Perspective,
     PerspectiveCursor,
     PerspectiveEvent,
@@ -22,7 +21,7 @@ from queues.models import (
 )
 from queues.perspectives import subscribe
 from tests.support.draining import drain
-from tests.support.queued import create_worker, from_now
+from tests.support.queued import create_worker
 
 PERSPECTIVES = "wh_perspective_events"
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
@@ -73,7 +72,7 @@ def create_perspectives_in_many_states():
     Perspective.objects.create(key="sales", names=["sales"])
     DeadLetterSubscription.objects.create(message_type="test.Sold")
     projects("revenue", "test.Sold", independent_streams=False, former_names=["sales"])(apply)
-    for name in ("totals", "search_index", "stock", "ratings", "customers", "invoices", "visits"):
+    for name in ("totals", "search_index", "stock", "customers", "invoices", "visits"):
         projects(name, f"test.{name}", independent_streams=True)(apply)
     subscribe()
     PerspectiveSubscription.objects.create(perspective_name="invoices", event_type="test.Refund")
@@ -86,14 +85,15 @@ def create_perspectives_in_many_states():
     Perspective.objects.create(key="clients", names=["clients"])
     Perspective.objects.create(key="coupons", names=["coupons"], stage=Stage.RETIRED)
     for key, values in {
-        "search_index": {"rewind_total": 4, "rewind_expiry": from_now(hours=1)},
+        "search_index": {"catch_up_total": 4, "reset_build": conf().generation},
         "stock": {"rebuild_reason": RebuildReason.TYPE_ADDED},
         "customers": {"stage": Stage.POSSIBLE_RENAME},
         "visits": {"catch_up_total": 5},
     }.items():
         Perspective.objects.filter(key=key).update(**values)
-    for key in ("search_index", "ratings"):
-        PendingRebuild.objects.create(perspective_name=key, stream_id=uuid4())
     for name in ("customers", "visits", "visits"):
         append_event("customer-1", f"test.{name}", 1)
-    PerspectiveEvent.objects.filter(perspective_name="visits").update(position=F("position") - 10**15)
+    append_event("product-1", "test.search_index", 1)
+    PerspectiveEvent.objects.filter(perspective_name__in=("search_index", "visits")).update(
+        position=F("position") - 10**15
+    )

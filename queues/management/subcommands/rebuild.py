@@ -3,7 +3,6 @@
 import time
 import traceback
 from argparse import ArgumentParser
-from collections.abc import Iterable
 from typing import Any
 from uuid import UUID
 
@@ -17,7 +16,7 @@ from queues.core.sources import PERSPECTIVES, Queue
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
 from queues.masking.text import mask_text
-from queues.models import Perspective, Stage, StoredEvent
+from queues.models import DeadEvent, Perspective, Stage, StoredEvent
 from queues.perspectives import catch_up, rebuild, subscribe
 from queues.perspectives.rebuild import RebuildError
 from queues.perspectives.subscriptions import find_perspective
@@ -58,38 +57,31 @@ class Command(BaseCommand):
     def _choose_and_rebuild(self) -> None:
         projection, perspective = self.projection, self._wait_until_running()
         rebuild.check_build(projection, perspective)
-        can_backfill = perspective.pending_rebuilds.exists() or not perspective.cursors.exists()
+        can_be_emptied = projection.reset or projection.rewind
         if self.options["stream"]:
-            self._rebuild_named_streams(perspective)
-        elif projection.reset:
-            self._reset_and_catch_up(perspective)
-        elif perspective.catch_up_events.exists() and not projection.rewind and not perspective.rebuild_reason:
+            self._rebuild_streams(perspective)
+            return
+        if perspective.catch_up_events.exists() and not can_be_emptied and not perspective.rebuild_reason:
             self.stdout.write("The perspective is catching up. Nothing is reset.")
-            self._catch_up()
-        elif projection.is_sequential or not (projection.rewind or can_backfill):
-            option = "reset" if projection.is_sequential else "rewind"
-            raise CommandError(f"Pass {option}= to @projects, so that a rebuild can delete the existing data first.")
-        else:
-            self._rebuild_each_stream(perspective)
-
-    def _rebuild_named_streams(self, perspective: Perspective) -> None:
-        if perspective.is_sequential or self.projection.reset:
-            raise CommandError(f"{self.projection.perspective} can only be rebuilt as a whole. Remove --stream.")
-        stream_ids = {_resolve_stream(stream) for stream in self.options["stream"]}
-        self._rebuild_streams(sorted(stream_ids), total=len(stream_ids))
-
-    def _reset_and_catch_up(self, perspective: Perspective) -> None:
-        is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
-        if not self._should_resume(perspective, perspective.reset_build, is_unfinished=is_unfinished):
-            rebuild.reset(self.projection, self.key)
+        elif not self._should_resume(perspective):
+            self._reset()
         self._catch_up()
 
-    def _should_resume(self, perspective: Perspective, started_by: str, *, is_unfinished: bool) -> bool:
+    def _reset(self) -> None:
+        try:
+            rebuild.reset(self.projection, self.key)
+        except RebuildError:
+            raise
+        except Exception as error:  # `reset` and `rewind` can raise anything.
+            raise CommandError(f"The read model was not emptied, and is unchanged: {_describe(error)}") from error
+
+    def _should_resume(self, perspective: Perspective) -> bool:
+        is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
         if self.options["resume"] and not is_unfinished:
             raise CommandError("There is no unfinished rebuild to resume.")
         if not is_unfinished or self.options["restart"]:
             return False
-        if self.options["resume"] or rebuild.can_resume(perspective, started_by):
+        if self.options["resume"] or rebuild.can_resume(perspective):
             self.stdout.write("Resuming an unfinished rebuild. Use --restart to start over.")
             return True
         self.stdout.write("Starting over, because the code may have changed since the unfinished rebuild began.")
@@ -145,37 +137,20 @@ class Command(BaseCommand):
         if remaining:
             raise CommandError(f"{remaining:,} event(s) are left to the workers. The Queues page shows their progress.")
         self.stdout.write(f"{perspective.name} has caught up.")
+        if DeadEvent.objects.filter(perspective_name=self.key).exists():
+            self.stderr.write("It lacks events that are dead-lettered or were given up. See the Queues page.")
 
-    def _rebuild_each_stream(self, perspective: Perspective) -> None:
-        if perspective.is_sequential:
-            rebuild.separate_streams(self.key)
-            perspective = self._wait_until_running()
-        is_unfinished = perspective.pending_rebuilds.exists()
-        must_resume = is_unfinished and not self.projection.rewind  # Finished streams cannot be applied again.
-        if not must_resume and not self._should_resume(
-            perspective, perspective.rewind_build, is_unfinished=is_unfinished
-        ):
-            rebuild.mark_all_pending(self.projection, self.key)
-        try:
-            self._rebuild_streams(rebuild.iter_pending(self.key), total=perspective.pending_rebuilds.count())
-        except CommandError:
-            # The fix for a failure can also concern finished streams, and need not come with a new build name.
-            Perspective.objects.filter(key=self.key).update(rewind_build="")
-            raise
-        finally:
-            rebuild.report_progress(self.key, is_running=False)
-        if perspective.catch_up_events.exists():
-            self._catch_up()
-
-    def _rebuild_streams(self, stream_ids: Iterable[UUID], total: int) -> None:
-        """Rebuild each stream, reporting failures without stopping. Raise CommandError at the end if any failed."""
+    def _rebuild_streams(self, perspective: Perspective) -> None:
+        """Rebuild each named stream, even after a failure. Raise CommandError at the end if any failed."""
+        if perspective.is_sequential or (self.projection.reset and not self.projection.rewind):
+            raise CommandError(f"{self.projection.perspective} can only be rebuilt as a whole. Remove --stream.")
         rebuilt = applied = failed = 0
-        for stream_id in tqdm(stream_ids, total=total, desc=self.projection.perspective, unit="stream", mininterval=1):
+        for stream_id in sorted({_resolve_stream(stream) for stream in self.options["stream"]}):
             try:
                 result = rebuild.rebuild_stream(self.projection, self.key, stream_id)
             except Exception as error:  # A projection can raise anything.
                 failed += 1
-                self._warn(stream_id, "failed: " + mask_text("".join(traceback.format_exception_only(error))))
+                self._warn(stream_id, f"failed: {_describe(error)}")
                 continue
             rebuilt += 1
             applied += result.applied
@@ -188,12 +163,15 @@ class Command(BaseCommand):
         self.stdout.write(f"Rebuilt {rebuilt:,} stream(s) from {applied:,} event(s).")
         if failed:
             raise CommandError(
-                f"{failed:,} stream(s) failed. Fix the cause and run the command again. --resume retries only these."
+                f"{failed:,} stream(s) failed, and are unchanged. In a whole rebuild, a failing event gets a letter."
             )
 
     def _warn(self, stream_id: UUID, message: str) -> None:
-        with tqdm.external_write_mode():
-            self.stderr.write(f"Stream {stream_id} {message}")
+        self.stderr.write(f"Stream {stream_id} {message}")
+
+
+def _describe(error: Exception) -> str:
+    return mask_text("".join(traceback.format_exception_only(error)).strip())
 
 
 def _resolve_stream(name: str) -> UUID:

@@ -8,6 +8,7 @@ import pytest
 from kombu import Connection, Queue
 
 from deadletters.models import RecoveryStatus
+from queues.core.sources import CATCHING_UP
 from tests.support.host_project import (
     ROOT,
     create_database,
@@ -218,6 +219,23 @@ def test_unconvertible_data_is_refused_before_any_change(old_host, apps):
     assert result.returncode == 1
     assert "34b8d872" in result.stderr
     assert old_host.query("TABLE django_migrations") == recorded
+
+
+def test_upgrade_asks_to_repeat_an_unfinished_rebuild_and_copies_the_latest_notes(old_host):
+    old_host.query("INSERT INTO queues_pending_rebuilds VALUES ('totals', gen_random_uuid())")
+    old_host.query("UPDATE wh_perspective_events SET position = -position")
+    old_host.query(
+        """UPDATE wh_dead_letters SET source_row = source_row || '{"position": -1}' WHERE perspective_name > ''"""
+    )
+
+    old_host.manage("migrate")
+
+    assert old_host.query("SELECT key, rebuild_reason FROM queues_perspectives") == [("totals", "unfinished")]
+    assert old_host.query("SELECT DISTINCT status FROM wh_perspective_events") == [(CATCHING_UP,)]
+    letters = old_host.query("SELECT source_row -> 'status' FROM wh_dead_letters WHERE perspective_name > ''")
+    assert letters == [(CATCHING_UP,)]
+    notes = old_host.query("SELECT operator_notes, operator_actor FROM wh_dead_letters WHERE operator_notes > ''")
+    assert notes == [("Ask the bank", "root (command line)")]
 
 
 def test_migration_of_the_host_can_depend_on_one_that_has_been_squashed(old_host):

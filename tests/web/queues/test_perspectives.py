@@ -37,7 +37,6 @@ def test_queues_page_gives_the_state_of_each_perspective(page):
         "coupons": "retired",
         "customers": "possible_rename",
         "invoices": "missing_type",
-        "ratings": "rebuild_stopped",
         "revenue": "blocked",
         "search_index": "rebuilding",
         "stock": "needs_rebuild",

@@ -108,7 +108,7 @@ def test_values_reflect_perspectives(client, handlers):
 
     assert samples["deadletters_perspective_state", "search_index", "rebuilding"] == 1
     assert samples["deadletters_perspective_state", "search_index", "up_to_date"] == 0
-    assert samples["deadletters_perspective_progress_done", "search_index", "streams"] == 3
+    assert samples["deadletters_perspective_progress_done", "search_index", "events"] == 3
     assert samples["deadletters_perspective_lag_events", "revenue"] == 2
     assert samples["deadletters_perspective_blocked_streams", "revenue"] == 1
     assert samples["deadletters_missing_subscriptions",] == 3

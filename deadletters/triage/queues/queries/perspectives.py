@@ -16,7 +16,6 @@ ATTENTION_STATES = (
     State.POSSIBLE_RENAME,
     State.MISSING_TYPE,
     State.NEEDS_REBUILD,
-    State.REBUILD_STOPPED,
     State.EVENT_STOPPED,
 )
 """The states that last until a person acts, and that no dead letter reports."""

@@ -19,7 +19,6 @@ pytestmark = pytest.mark.usefixtures("handlers")
     [
         ({"independent_streams": False, "rewind": print}, "reset="),
         ({"independent_streams": False, "concurrency": 2}, "concurrency="),
-        ({"independent_streams": True, "rewind": print, "reset": print}, "reset="),
         ({"reset": print}, "independent_streams="),
         ({"independent_streams": "no"}, "True or False"),
         ({"start": "today"}, "now"),

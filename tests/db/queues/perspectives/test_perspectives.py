@@ -5,7 +5,7 @@ import pytest
 from deadletters.models import DeadLetter
 from queues import append_event, projects
 from queues.core.messages import stream_uuid
-from queues.core.outcomes import OutcomeKind
+from queues.core.outcomes import Cause, OutcomeKind
 from queues.core.sources import Queue
 from queues.models import PerspectiveCursor, PerspectiveEvent
 from queues.perspectives import subscribe
@@ -156,3 +156,16 @@ def test_stream_leases_are_per_perspective(project, sql):
     drain(PERSPECTIVES)
 
     assert (applied_versions(totals), applied_versions(search)) == ([], [1])
+
+
+@pytest.mark.parametrize(("attempts", "cause"), [(2, Cause.UNREADABLE), (3, Cause.ATTEMPTS_EXHAUSTED)])
+def test_attempt_limit_is_checked_before_the_event_is_parsed(project, configure, attempts, cause):
+    state = project(max_attempts=3)
+    append_event("a", "test.Happened", [[[1]]])
+    configure(MAX_PAYLOAD_DEPTH=1)  # The event can no longer be parsed.
+    PerspectiveEvent.objects.update(attempts=attempts)
+
+    drain(PERSPECTIVES)
+
+    assert DeadLetter.objects.get().cause == cause
+    assert state["applied"] == []

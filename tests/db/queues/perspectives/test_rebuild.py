@@ -1,24 +1,23 @@
-"""`manage.py queues rebuild` reapplies each event exactly once into a stream that it has reset."""
-
-from uuid import uuid4
+"""`manage.py queues rebuild` reapplies each event exactly once into a read model that it has emptied."""
 
 import pytest
 from asgiref.sync import sync_to_async
 from django.core.management import CommandError, call_command
-from django.db import OperationalError, connection, transaction
+from django.db import OperationalError, transaction
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import Terminal, append_event, projects
-from queues.conf import UNVERSIONED
 from queues.core.messages import stream_uuid
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import PERSPECTIVES
-from queues.models import PendingRebuild, PerspectiveSubscription
+from queues.models import PerspectiveSubscription
 from queues.perspectives import rebuild, subscribe
+from queues.perspectives.status import State
 from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, get_cursor
+from tests.support.read_models import get_status, give_up
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -75,20 +74,17 @@ def run_rebuild(*args):
     call_command("queues", "rebuild", "totals", *args)
 
 
-def test_rebuild_repairs_every_stream(ledger, sql, capsys, monkeypatch):
-    monkeypatch.setattr("queues.perspectives.rebuild.PAGE_SIZE", 1)
-    monkeypatch.setattr("queues.store.events.PAGE_SIZE", 2)
+def test_rebuild_repairs_every_stream(ledger, sql):
     ledger.populate("a", "b")
     sql("UPDATE test_ledger SET version = 0")
 
     run_rebuild()
 
     assert ledger.versions("a") == ledger.versions("b") == [1, 2, 3]
-    assert not PendingRebuild.objects.exists()
-    assert "2/2" in capsys.readouterr().err
 
 
-def test_stream_option_leaves_other_streams_alone(ledger, sql):
+def test_stream_option_leaves_other_streams_alone(ledger, sql, monkeypatch):
+    monkeypatch.setattr("queues.store.events.PAGE_SIZE", 2)
     ledger.populate("a", "b")
     sql("UPDATE test_ledger SET version = 0")
 
@@ -128,77 +124,116 @@ def test_applied_stream_is_not_reapplied_without_rewind(ledger):
     assert ledger.versions() == [1, 2, 3]
 
 
-def test_queued_events_are_left_to_drainers(ledger):
+def test_queued_events_of_a_stream_are_left_to_drainers(ledger):
     ledger.populate("a")
     append_events("a", 2)
 
-    run_rebuild()
+    run_rebuild("--stream", "a")
     assert ledger.versions() == [1, 2, 3]
     drain(PERSPECTIVES)
 
     assert ledger.versions() == [1, 2, 3, 4, 5]
 
 
-def test_backfill_after_a_queued_event_stays_pending(ledger):
+def test_added_type_is_applied_in_order_with_a_queued_event(ledger):
     ledger.populate("a")
     append_events("a", 1)
     append_event("a", "test.New", 0)
     ledger.register("test.New")
 
     with pytest.raises(CommandError):
-        run_rebuild()
-    drain(PERSPECTIVES)
+        run_rebuild("--stream", "a")
     run_rebuild()
 
     assert ledger.versions() == [1, 2, 3, 4, 5]
 
 
-@pytest.mark.parametrize(("args", "rebuilt"), [([], "ab"), (["--resume"], "a"), (["--restart"], "ab")])
-def test_failed_stream_keeps_its_state_and_is_retried(ledger, capsys, args, rebuilt):
+def test_old_event_of_an_added_type_gets_a_letter_that_can_be_given_up(ledger):
     ledger.populate("a", "b")
-    ledger.fail_once("a", 2)
+    fee = append_event("a", "test.Fee", 0)
+    append_events("a", 1)
+    drain(PERSPECTIVES)
+    ledger.register("test.Fee")
+    ledger.fail_once("a", fee.version)
 
     with pytest.raises(CommandError):
         run_rebuild()
-    assert ledger.versions() == [1, 2, 3]
-    assert "hunter2" not in capsys.readouterr().err
-    ledger.rewound.clear()
-    run_rebuild(*args)
+    assert ledger.versions("b") == [1, 2, 3]
+    give_up(DeadLetter.objects.get(message_type="test.Fee"))
+    drain(PERSPECTIVES)
 
-    assert set(ledger.rewound) == {stream_uuid(stream) for stream in rebuilt}
+    assert ledger.versions("a") == [1, 2, 3, 5]
+    assert get_status("totals").state == State.INCOMPLETE
+
+
+def test_failing_rewind_changes_nothing(ledger):
+    def rewind(stream_id):
+        ledger.rewind(stream_id)
+        if len(ledger.rewound) == 2:
+            raise ValueError("password=hunter2")
+
+    ledger.populate("a", "b", rewind=rewind)
+
+    with pytest.raises(CommandError, match="ValueError") as raised:
+        run_rebuild()
+
+    assert "hunter2" not in str(raised.value)
+    assert ledger.versions("a") == ledger.versions("b") == [1, 2, 3]
+    assert get_status("totals").state == State.UP_TO_DATE
+
+
+def test_reset_empties_the_whole_perspective_and_rewind_one_stream(ledger, sql):
+    ledger.populate("a", "b", independent_streams=True, reset=lambda: sql("DELETE FROM test_ledger"))
+
+    run_rebuild()
+    run_rebuild("--stream", "a")
+
+    assert ledger.rewound == [stream_uuid("a")]
+    assert ledger.versions("a") == ledger.versions("b") == [1, 2, 3]
+
+
+def test_events_use_no_delays_while_the_read_model_is_emptied(ledger):
+    def append_and_drain():
+        append_events("a", 1)
+        assert drain(PERSPECTIVES).counts == {}
+
+    def rewind(stream_id):
+        ledger.rewind(stream_id)
+        run_concurrently(append_and_drain)
+
+    ledger.populate("a", rewind=rewind)
+
+    run_rebuild()
+    drain(PERSPECTIVES)
+
+    assert ledger.versions() == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(
-    ("first_build", "second_build", "args", "resumes"),
-    [
-        ("1", "1", [], True),
-        ("1", "2", [], False),
-        ("1", "2", ["--resume"], True),
-        (UNVERSIONED, UNVERSIONED, [], False),
-    ],
+    ("build", "args", "resumes"), [("1", [], True), ("1", ["--restart"], False), ("2", ["--resume"], True)]
 )
-def test_only_the_same_build_resumes_unasked(ledger, sql, configure, first_build, second_build, args, resumes):
-    streams = sorted(uuid4() for _ in range(3))
-    ledger.populate(*streams)
-    sql("DELETE FROM test_ledger")
-
-    def crash(message):
-        if (message.meta.stream_id, message.meta.version) == (streams[1], 2):
-            connection.close()  # The database sees a killed process as a dropped connection.
-            raise SystemExit
-
-    ledger.side_effect = crash
-    configure(GENERATION=first_build)
-    with pytest.raises(SystemExit):
-        run_rebuild()
-    assert [ledger.versions(stream) for stream in streams] == [[1, 2, 3], [], []]
-    ledger.side_effect = lambda message: None
+def test_unfinished_rebuild_is_resumed_or_restarted(ledger, handlers, configure, build, args, resumes):
+    configure(GENERATION="1")
+    ledger.populate("a")
+    rebuild.reset(handlers.projection("totals"), "totals")
     ledger.rewound.clear()
-    configure(GENERATION=second_build)
+    configure(GENERATION=build)
+
     run_rebuild(*args)
 
-    assert ledger.rewound == (streams[1:] if resumes else streams)
-    assert [ledger.versions(stream) for stream in streams] == [[1, 2, 3]] * 3
+    assert bool(ledger.rewound) != resumes
+    assert ledger.versions() == [1, 2, 3]
+
+
+def test_failed_stream_keeps_its_state(ledger, capsys):
+    ledger.populate("a")
+    ledger.fail_once("a", 2)
+
+    with pytest.raises(CommandError):
+        run_rebuild("--stream", "a")
+
+    assert ledger.versions() == [1, 2, 3]
+    assert "hunter2" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("after_death", "expected"), [("hold", [1]), ("continue", [1, 3])])
@@ -207,7 +242,7 @@ def test_dead_lettered_event_is_reported_and_left_for_recovery(ledger, capsys, a
     ledger.populate("a", after_death=after_death)
     capsys.readouterr()
 
-    run_rebuild()
+    run_rebuild("--stream", "a")
 
     assert ledger.versions() == expected
     warnings = capsys.readouterr().err
@@ -227,7 +262,7 @@ def test_event_appended_during_a_rebuild_is_applied_afterwards(ledger, make_even
         assert drain(PERSPECTIVES).counts == {OutcomeKind.DELAYED: 1}
 
     ledger.side_effect = lambda message: run_concurrently(append_and_drain)
-    run_rebuild()
+    run_rebuild("--stream", "a")
     make_events_due()
     drain(PERSPECTIVES)
 

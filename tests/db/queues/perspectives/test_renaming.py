@@ -6,7 +6,7 @@ import pytest
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, Disposition
-from queues import Terminal, append_event, handles, on_dead_letter, send
+from queues import Terminal, append_event, handles, on_dead_letter, read_stream, send
 from queues.models import PerspectiveEvent
 from queues.perspectives.status import State
 from queues.setup.checks import check_subscriptions
@@ -178,3 +178,25 @@ def test_event_that_is_given_up_after_a_retirement_stays_given_up(app):
     drain()
 
     assert app.read() == [1, 3]
+
+
+def read_types():
+    return [event.type for event in read_stream("a")]
+
+
+def test_stream_is_read_with_the_newest_name_of_each_type(app):
+    for event_type in ("test.Deposited", "test.MoneyIn", "test.Credit", REFUND):
+        append_event("a", event_type, 1)
+
+    app.deploy(renames=[("test.Deposited", "test.MoneyIn"), ("test.MoneyIn", "test.Credit")])
+
+    assert read_types() == ["test.Credit", "test.Credit", "test.Credit", REFUND]
+
+
+def test_build_that_was_rolled_back_reads_a_stream_with_its_own_name(app, handlers):
+    app.deploy(renames=[(SALE, "test.Sold")])
+    append_event("a", "test.Sold", 1)
+    app.deploy(app.declare())
+    handlers.stored_renames = ()  # A web process has not loaded them.
+
+    assert read_types() == [SALE]

@@ -4,7 +4,7 @@ import json
 import os
 import sys
 from contextlib import ExitStack, suppress
-from itertools import count, islice
+from itertools import count
 from typing import NamedTuple
 
 import pytest
@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from deadletters.lifecycle.transitions import recover
 from queues import Terminal, append_event
+from queues.core.messages import stream_uuid
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES
 from queues.drainer import drain_inline
@@ -144,24 +145,16 @@ class Shop(RuleBasedStateMachine):
         for missing in find_missing_everywhere():
             retire(missing.key, missing.type)
 
-    @rule(streams=st.integers(0, len(STREAMS)))
-    def rebuild(self, streams):
-        """Start a rebuild as the command does, and be interrupted after some streams."""
-        if not self.build.has_perspective or get_status().missing_types:
-            return
-        projection, perspective = registry.projection("sales"), get_status().perspective
-        if projection.reset:
-            rebuild.reset(projection, perspective.key)
-            return
-        if perspective.is_sequential:
-            rebuild.separate_streams(perspective.key)
-        while catch_up.advance(perspective.key):
-            pass
-        rebuild.mark_all_pending(projection, perspective.key)
-        for stream_id in islice(rebuild.iter_pending(perspective.key), streams):
+    @rule()
+    def rebuild(self):
+        if self.build.has_perspective and not get_status().missing_types:
+            rebuild.reset(registry.projection("sales"), get_status().perspective.key)
+
+    @rule(stream=st.sampled_from(STREAMS))
+    def rebuild_stream(self, stream):
+        if self.build.has_perspective and self.build.is_independent:
             with suppress(rebuild.RebuildError, Terminal):
-                rebuild.rebuild_stream(projection, perspective.key, stream_id)
-        rebuild.report_progress(perspective.key, is_running=False)
+                rebuild.rebuild_stream(registry.projection("sales"), get_status().perspective.key, stream_uuid(stream))
 
     @invariant()
     def equals_the_loop_or_is_behind(self):
@@ -187,8 +180,8 @@ class Shop(RuleBasedStateMachine):
         self.retire()
         for _round in range(3):
             self.recover(is_fixed=True, is_drained=True)
-            if get_status().state in (State.NEEDS_REBUILD, State.REBUILD_STOPPED):
-                self.rebuild(len(STREAMS))
+            if get_status().state == State.NEEDS_REBUILD:
+                self.rebuild()
                 self.drain()
             if get_status().state in SETTLED:
                 return
