@@ -19,6 +19,8 @@ from django.urls import NoReverseMatch, reverse
 from deadletters.alerts.channels import is_valid_url
 from deadletters.base.display import links
 from deadletters.conf import conf
+from deadletters.connectors.base import ConnectorError
+from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.contents.payloads.decoders import check_decoders
@@ -44,7 +46,12 @@ REQUIRED_CONTEXT_PROCESSORS = (
 def check_settings(**_: Any) -> list[CheckMessage]:
     """Load the settings at startup, so that an invalid value raises InvalidSetting immediately."""
     conf()
-    get_connectors()
+    for name, connector in get_connectors().items():
+        if isinstance(connector, BrokerConnector):
+            try:
+                connector.custom_format.load_reader()
+            except ConnectorError as error:
+                raise ImproperlyConfigured(f'DEADLETTERS["CONNECTORS"][{name!r}]: {error}') from error
     check_decoders()
     return []
 

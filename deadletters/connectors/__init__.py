@@ -14,7 +14,16 @@ from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.tokens import TOKEN_HEADER
-from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, SourceKind
+from deadletters.connectors.base import (
+    Batch,
+    Connector,
+    ConnectorError,
+    ImportedMessage,
+    OriginalMessage,
+    RawRecord,
+    Receipt,
+    SourceKind,
+)
 from queues.core.outcomes import Terminal
 
 if TYPE_CHECKING:
@@ -38,7 +47,9 @@ __all__ = [
     "ImportedMessage",
     "LetterWarning",
     "NotReady",
+    "OriginalMessage",
     "PublishUnconfirmed",
+    "RawRecord",
     "Receipt",
     "Redelivery",
     "SourceKind",

@@ -70,6 +70,66 @@ class Triage(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
+class RawRecord:
+    """The argument of an envelope reader: a record as it is in the dead-letter topic or queue.
+
+    Attributes:
+        body: The value or body.
+        key: Kafka's key, RabbitMQ's routing key or the message group on SQS.
+        headers: The headers or message attributes. Text is `str`, and a repeated name has its last value.
+    """
+
+    body: bytes
+    key: bytes | None = None
+    headers: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, kw_only=True)
+class OriginalMessage:
+    """The result of an envelope reader: the message that failed, its error and its origin. Only `body` is required.
+
+    Attributes:
+        body: The original value or body. Text is sent as UTF-8.
+        key: Its Kafka key, routing key or message group.
+        headers: Its headers or message attributes, as a mapping or as pairs of a name and a value.
+        error_message: The error's text.
+        error_type: The name of the exception's class.
+        stack_trace: The traceback, as its language prints it.
+        origin: The topic or queue from which the consumer read the message.
+        partition: On Kafka, its partition there. A number can also be given in digits.
+        offset: On Kafka, its offset there.
+        consumer_group: On Kafka, the group in which it failed.
+        attempts: How many times the consumer tried it.
+        detail: Anything else in the envelope. It is shown beside the error, masked, and never sent.
+    """
+
+    body: bytes | str
+    key: bytes | str | None = None
+    headers: Mapping[str, Any] | Sequence[tuple[str, Any]] | None = None
+    error_message: str | None = None
+    error_type: str | None = None
+    stack_trace: str | None = None
+    origin: str | None = None
+    partition: int | str | None = None
+    offset: int | str | None = None
+    consumer_group: str | None = None
+    attempts: int | str | None = None
+    detail: Mapping[str, Any] | None = None
+
+
+class Likeness(NamedTuple):
+    """Recognises a failed recovery whose consumer has dropped the token.
+
+    Attributes:
+        digest: The hash of the message's contents.
+        origin: Where its consumer says that it has failed, or "".
+    """
+
+    digest: str
+    origin: str
+
+
+@dataclass(frozen=True, kw_only=True)
 class ImportedMessage:
     """One failure of a message in another system.
 
@@ -88,6 +148,7 @@ class ImportedMessage:
             a letter.
         variant: Anything else that makes two messages with one identity different, such as their routing keys.
         token: The value of `Redelivery.token`, if the message carries one.
+        likeness: Only for the built-in brokers, if the message is in a team's own format.
         failure_id: Distinguishes failures that have the same identity and token. A failure that matches an earlier one
             in all three is ignored, which makes it safe to import a batch twice. None means that the source cannot
             tell failures apart. A match is then ignored only while its letter still awaits recovery.
@@ -120,6 +181,7 @@ class ImportedMessage:
     identity: str | None = None
     variant: str = ""
     token: str | None = None
+    likeness: Likeness | None = None
     failure_id: str | None = ""
     is_first_fetch: bool = False
     is_rejected: bool = False
@@ -287,7 +349,7 @@ class Connector:
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
         supports_edits: Whether `redeliver` can send an edited body, or to another destination.
-        supports_dry_run: Whether `fetch` leaves the source unchanged as long as no batch is acknowledged.
+        supports_dry_run: Whether `peek` leaves every message in the source.
         uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
@@ -326,6 +388,10 @@ class Connector:
             ConnectorError: The source is unreachable or misconfigured.
         """
         raise NotImplementedError
+
+    def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
+        """Like `fetch`, for a dry run, which needs only `count` messages and acknowledges none."""
+        return self.fetch(cursor)
 
     def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
         """Estimate how many messages `fetch` would yield, for the progress bar. Return None if that is unknown."""

@@ -6,6 +6,7 @@ from typing import Any
 
 from deadletters.base.digests import get_digest
 from deadletters.connectors.base import Connector, Route
+from deadletters.connectors.frameworks.custom import CustomFormat
 
 Destinations = Mapping[str, str | Sequence[Mapping[str, Any]]]
 
@@ -18,10 +19,18 @@ class BrokerConnector(Connector):
         destinations: Where such messages go, by dead-letter queue: a queue's name, or a list of rules. The first rule
             whose patterns for `type`, `routing_key` and `headers` all match gives its `queue`.
         known_queues: Further queues that an operator can choose.
+        custom_format: The options `header_names` and `envelope_reader`.
     """
 
+    supports_dry_run = True
+
     def __init__(
-        self, name: str, queues: Sequence[str], destinations: Destinations | None, known_queues: Sequence[str]
+        self,
+        name: str,
+        queues: Sequence[str],
+        destinations: Destinations | None,
+        known_queues: Sequence[str],
+        custom_format: CustomFormat,
     ) -> None:
         super().__init__(name)
         if not (queues and _are_names(queues)):
@@ -30,7 +39,7 @@ class BrokerConnector(Connector):
             raise ValueError("known_queues must be a list of the names of queues that are not imported.")
         if not isinstance(destinations, Mapping | None) or set(destinations or ()) - set(queues):
             raise ValueError("destinations must map names in queues to the queues that their messages came from.")
-        self.queues, self.known_queues = queues, known_queues
+        self.queues, self.known_queues, self.custom_format = queues, known_queues, custom_format
         self.rules = {queue: _parse_rules(value) for queue, value in (destinations or {}).items()}
         self.rules_digest = get_digest(self.rules)
 

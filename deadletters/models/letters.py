@@ -381,6 +381,12 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_sent_digests",
                 condition=Q(recovery_attempts__gt=0, origin__isnull=False),
             ),
+            models.Index(
+                KT("origin__likeness"),
+                F("last_recovery_at"),
+                name="wh_dead_letters_sent_likeness",
+                condition=Q(last_recovery_at__isnull=False, origin__has_key="likeness"),
+            ),
             # For the first letter of a stream that has not been sent. Automation sends no later one.
             models.Index(
                 F("stream_id"),

@@ -1,4 +1,4 @@
-"""A new project and a Spring Boot application follow `docs/how-to/kafka.md` to recover 1,000 failed records."""
+"""A new project follows `docs/how-to/kafka.md` to recover the failed records of a Spring and a Python consumer."""
 
 import json
 import re
@@ -41,6 +41,30 @@ DATABASES["default"]["CONN_MAX_AGE"] = 600
 """
 CAUSES = {"NoSuchElementException": 600, "IllegalArgumentException": 400}
 CANARY_SIZE = 5
+PYTHON_BILLING = """
+import json
+from pathlib import Path
+
+def charge(key, value):
+    if not Path("fixed").exists():
+        currency = json.loads(value)["currency"]
+        if currency != "EUR":
+            raise ValueError(f"Order {key.decode()} has no exchange rate")
+    with open("charges", "a") as file:
+        print(key.decode(), value.decode(), file=file)
+"""
+# The team's own function. It names no origin and drops all headers, including the token.
+OWN_DEAD_LETTER = """
+def dead_letter(record, error):
+    envelope = {
+        "original_message": record.value().decode(),
+        "original_key": record.key().decode(),
+        "error_message": f"{type(error).__name__}: {error}",
+    }
+    producer.produce("orders-dlt", json.dumps(envelope), on_delivery=check_delivery)
+
+
+"""
 
 
 @pytest.fixture
@@ -65,15 +89,19 @@ def host(tmp_path, broker) -> Iterator[HostProject]:
 
 
 @pytest.fixture
-def billing(host, host_page, broker, tmp_path_factory) -> Iterator[JavaProcess]:
-    """The Spring Boot application, with the guide's listener and configuration."""
+def token(host) -> str:
     host.evaluate(
         """
         from django.contrib.auth.models import Group, User
         User.objects.create_user("billing").groups.add(Group.objects.get(name="Deadletters Reporters"))
         """
     )
-    token = host.manage("dead_letters", "tokens", "create", "billing").stdout.strip()
+    return host.manage("dead_letters", "tokens", "create", "billing").stdout.strip()
+
+
+@pytest.fixture
+def billing(token, host_page, broker, tmp_path_factory) -> Iterator[JavaProcess]:
+    """The Spring Boot application, with the guide's listener and configuration."""
     directory = tmp_path_factory.mktemp("billing")
     listener, configuration = directory / "OrderListener.java", directory / "Deadletters.java"
     listener.write_text(LISTENER_CLASS % read_guide_block(listener.name, "kafka.md"))
@@ -93,11 +121,11 @@ def billing(host, host_page, broker, tmp_path_factory) -> Iterator[JavaProcess]:
         yield process
 
 
-def send_orders(broker: Broker) -> list[str]:
-    """Send ten payments for each of 110 orders, of which 60 and 40 fail. Return "KEY VALUE" for each, in order."""
+def send_orders(broker: Broker, payments: int = 10) -> list[str]:
+    """Send payments for each of 110 orders, of which 60 and 40 fail. Return "KEY VALUE" for each, in order."""
     currencies = [{"currency": "NOK"}] * 60 + [{}] * 40 + [{"currency": "EUR"}] * 10
     producer, sent = Producer({"bootstrap.servers": broker.servers, "enable.idempotence": True}), []
-    for payment in range(10):
+    for payment in range(payments):
         for order, currency in enumerate(currencies):
             key, value = str(1000 + order), json.dumps({"payment": payment, **currency})
             producer.produce("orders", value, key, headers={"tenant": "north"})
@@ -121,13 +149,13 @@ def read_as_shipping(broker: Broker) -> list[str]:
         return received
 
 
-def recover_group(page: Page, host: HostProject, cause: str) -> str:
+def recover_group(page: Page, host: HostProject, cause: str, count: int) -> str:
     """Recover a group from the overview, and return the state in which its run ends."""
     page.goto("/dead-letters/")
     page.locator(".group-table").get_by_role("link", name=cause).click()
-    page.get_by_role("button", name=f"Recover {CAUSES[cause]} letters").click()
+    page.get_by_role("button", name=f"Recover {count} letters").click()
     page.wait_for_url("**/runs/*/")
-    page.get_by_role("button", name=re.compile(f"Recover (up to )?{CAUSES[cause]} letters")).click()
+    page.get_by_role("button", name=re.compile(f"Recover (up to )?{count} letters")).click()
     expect(page.locator("#progress")).to_be_visible(timeout=TIMEOUT * 1000)
     query = "SELECT state FROM deadletters_recovery_runs WHERE run_id = %s AND state <> ALL (%s)"
     active = [RunState.READY.value, RunState.RUNNING.value]  # A confirmed run is ready until a worker starts it.
@@ -160,14 +188,14 @@ def test_failed_records_are_grouped_stop_at_the_canary_and_are_recovered_once_af
     page.goto("/dead-letters/letters/?search=subject:order:1007")
     expect(page.locator("[data-row]")).to_have_count(10)
 
-    assert recover_group(page, host, "NoSuchElementException") == RunState.STOPPED
+    assert recover_group(page, host, "NoSuchElementException", 600) == RunState.STOPPED
     eventually(lambda: count_letters(host) == {RecoveryStatus.PENDING: 1000}, "the canaries have returned")
     assert len(read_records(broker.servers, "orders-billing-replay")) == CANARY_SIZE
     assert all("EUR" in line for line in charges.read_text().splitlines())
 
     billing.log.with_name("fixed").touch()
-    for cause in CAUSES:
-        assert recover_group(page, host, cause) == RunState.FINISHED
+    for cause, count in CAUSES.items():
+        assert recover_group(page, host, cause, count) == RunState.FINISHED
         page.reload()
         expect(page.locator("#items .outcome-recovered").first).to_be_visible()
 
@@ -176,3 +204,34 @@ def test_failed_records_are_grouped_stop_at_the_canary_and_are_recovered_once_af
     assert sorted(charges.read_text().splitlines(), key=get_key) == sorted(sent, key=get_key)
     assert len(read_records(broker.servers, "orders-billing-replay")) == CANARY_SIZE + 1000
     assert read_as_shipping(broker) == []
+
+
+def test_backlog_of_a_python_consumer_with_its_own_envelope_stops_at_the_canary_and_is_recovered_once(
+    broker, host, host_page, token
+):
+    page, charges, causes = host_page, host.directory / "charges", {"ValueError": 60, "KeyError": 40}
+    consumer = read_guide_block("consumer.py", "kafka.md").replace("kafka:9092", broker.servers)
+    host.append("consumer.py", consumer.replace("def confirm(", f"{OWN_DEAD_LETTER}def confirm("))
+    host.append("billing.py", PYTHON_BILLING)
+    host.environment |= {"API_URL": urljoin(page.url, "api/v1/"), "API_TOKEN": token}
+    host.start("consumer")
+    sent = send_orders(broker, payments=1)
+    eventually(lambda: len(read_records(broker.servers, "orders-dlt")) == 100, "the backlog is complete")
+
+    host.append("shop/envelopes.py", read_guide_block("shop/envelopes.py", "kafka.md"))
+    host.append("mysite/settings.py", read_guide_block("Envelope reader", "kafka.md"))
+    host.start_worker_and_beat()
+    eventually(lambda: count_letters(host) == {RecoveryStatus.PENDING: 100}, "the letters are imported")
+    groups = page.locator(".group-table [data-row]")
+    eventually(lambda: page.goto("/dead-letters/") and groups.count() == 2, "the overview has two groups")
+
+    assert recover_group(page, host, "ValueError", 60) == RunState.STOPPED
+    eventually(lambda: count_letters(host) == {RecoveryStatus.PENDING: 100}, "the canaries have returned")
+    assert len(read_records(broker.servers, "orders-billing-replay")) == CANARY_SIZE
+
+    (host.directory / "fixed").touch()
+    for cause, count in causes.items():
+        assert recover_group(page, host, cause, count) == RunState.FINISHED
+
+    assert count_letters(host) == {RecoveryStatus.RECOVERED: 100}
+    assert sorted(charges.read_text().splitlines()) == sorted(sent)

@@ -8,15 +8,12 @@ import json
 import time
 from base64 import b64decode
 from collections.abc import Iterator, Mapping
-from itertools import dropwhile
 from typing import Any, NamedTuple
 
-from deadletters.common.failures.failure import Failure
-from deadletters.common.failures.tracebacks import HEADER
 from deadletters.common.text import join_pointer
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.frameworks.json_objects import join_object, load_object, split_object
-from deadletters.connectors.frameworks.reports import Report, get_count, get_text
+from deadletters.connectors.frameworks.reports import Report, get_count, get_text, read_traceback
 
 _ATTEMPT_OPTIONS = ("retries", "traceback", "requeue_timestamp", TOKEN_HEADER)
 _MESSAGE_KEYS = {"queue_name", "actor_name", "args"}
@@ -76,20 +73,10 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
     if not (message := parse_message(body)):
         return None
     return Report(
-        failure=_read_traceback(get_text(message.options, "traceback").rstrip()),
+        failure=read_traceback(get_text(message.options, "traceback").rstrip()),
         type=message.actor,
         attempts=(get_count(message.options, "retries") or 0) + 1,
     )
-
-
-def _read_traceback(text: str) -> Failure | None:
-    if not text:
-        return None
-    last_lines = f"\n{text}".rpartition(f"\n{HEADER}\n")[2].splitlines()
-    summary = "\n".join(dropwhile(lambda line: line.startswith(" "), last_lines))
-    if summary and text.startswith(HEADER):
-        return Failure(message=summary, trace=text)
-    return Failure.from_stored(text, None)
 
 
 def is_allowed_edit(before: str, after: str) -> bool:

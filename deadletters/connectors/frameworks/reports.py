@@ -1,12 +1,15 @@
 """The result of a framework's reader, and functions that read values of any type without raising."""
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import dropwhile
 from typing import Any
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.tracebacks import HEADER
 
 _TYPE_HEADERS = (
     *("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__"),
@@ -62,6 +65,23 @@ def get_count(fields: object, name: str) -> int | None:
     return int(text) if text.isdecimal() and len(text) <= _MAX_COUNT_DIGITS else None
 
 
+def get_number(fields: Mapping[str, Any], name: str) -> int | None:
+    return parse_number(fields.get(name))
+
+
+def parse_number(value: object) -> int | None:
+    """Return an integer that is given in digits, or in binary as Java writes it.
+
+    Digits come first. No real partition, offset or time is so large that all of its bytes are ASCII digits.
+    """
+    text = value.decode("latin-1") if isinstance(value, bytes) else value
+    if isinstance(text, str) and re.fullmatch(r"-?[0-9]{1,19}", text):
+        return int(text)
+    if isinstance(value, bytes) and 0 < len(value) <= 8:
+        return int.from_bytes(value, signed=True)
+    return value if isinstance(value, int) else None
+
+
 def parse_time(value: object) -> datetime | None:
     if isinstance(value, str):
         with suppress(ValueError):
@@ -69,6 +89,16 @@ def parse_time(value: object) -> datetime | None:
     if not isinstance(value, datetime):
         return None
     return value if value.tzinfo else value.replace(tzinfo=UTC)
+
+
+def read_traceback(text: str) -> Failure | None:
+    if not text:
+        return None
+    last_lines = f"\n{text}".rpartition(f"\n{HEADER}\n")[2].splitlines()
+    summary = "\n".join(dropwhile(lambda line: line.startswith(" "), last_lines))
+    if summary and text.startswith(HEADER):
+        return Failure(message=summary, trace=text)
+    return Failure.from_stored(text, None)
 
 
 def build_dotnet_failure(*, exception_type: str, message: str, trace: str) -> Failure | None:

@@ -242,7 +242,7 @@ def peek(connector: Connector, count: int) -> tuple[list[ImportedMessage], list[
     messages: list[ImportedMessage] = []
     warnings: list[str] = []
     try:
-        with closing(connector.fetch(get_cursor(connector))) as batches:
+        with closing(connector.peek(get_cursor(connector), count)) as batches:
             for batch in batches:
                 messages += batch.messages
                 warnings += map(_clean, batch.warnings)

@@ -11,6 +11,9 @@
 | by token or by ID        | it is a death that later events have overtaken  | IGNORE the report               |
 | by token or by ID        |                                                 | REOPEN, with a new occurrence   |
 
+A team's own consumer may drop the token. Its message gets that of a recovery with the same `Likeness` that was sent
+and has no outcome. Each recovery takes one failure, so identical messages still have a letter each.
+
 Letters store the keys that `Arrival.build` computes, so the way in which they are computed must not change.
 """
 
@@ -18,7 +21,7 @@ import json
 from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum, auto
 from hashlib import sha256
 from typing import NamedTuple, Self
@@ -30,17 +33,34 @@ from deadletters.client.messaging.messages import CELERY_FORMAT, RECOVERED_TASK_
 from deadletters.common.digests import compute_message_digest
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
+from deadletters.common.tokens import format_token
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
 from deadletters.connectors.celery.broker_tasks import decompress, identify_task
 from deadletters.connectors.celery.task_messages import TaskMessage, read_task
 from deadletters.connectors.importing.sightings import Side, Sighting, Sightings
-from deadletters.connectors.receipts import IssuedToken
+from deadletters.connectors.receipts import IssuedToken, find_tokens
 from deadletters.models import RecoveryStatus
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.db import fetch_all, uuid_array
 
 NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker.
+MAX_CLOCK_SKEW = timedelta(minutes=1)
+
+# A message can return before the outbox has recorded that it was sent.
+_FIND_ALIKE_SQL = f"""
+SELECT wanted.digest, l.dead_letter_id AS id, t.secret,
+       deadletters_awaits_outcome(t) AND l.recovery_status <> {RecoveryStatus.RECOVERED}
+           OR l.recovery_status = {RecoveryStatus.RECOVERING}
+              AND deadletters_find_unsent(ARRAY[l.dead_letter_id]) = '{{}}' AS is_awaited
+  FROM unnest(%s::text[]) AS wanted(digest)
+ CROSS JOIN LATERAL (
+       SELECT l.dead_letter_id, l.source_table, l.recovery_status, l.edited_version FROM wh_dead_letters l
+        WHERE l.origin ->> 'likeness' = wanted.digest AND l.origin ? 'likeness' AND l.last_recovery_at IS NOT NULL
+        ORDER BY l.last_recovery_at DESC LIMIT 100) l
+ CROSS JOIN LATERAL deadletters_get_latest_token(l.dead_letter_id) t
+ WHERE l.source_table = %s AND l.edited_version IS NULL
+"""  # noqa: S608 - built from constants
 
 _LOCK_CANDIDATES_SQL = """
 SELECT l.origin ->> 'side' AS side, l.origin ->> 'sightings' AS sightings,
@@ -166,6 +186,12 @@ class Candidate(NamedTuple):
             return bool(not message.token and self.last_recovery_at and message.failed_at < self.last_recovery_at)
         return self.source_reason != SourceReason.WORKER_DIED and message.failed_at < self.failed_at
 
+    def may_have_sent(self, message: ImportedMessage) -> bool:
+        """Return False if a message has failed before this letter's recovery, or elsewhere than it was sent."""
+        if message.failed_at and self.last_recovery_at and message.failed_at < self.last_recovery_at - MAX_CLOCK_SKEW:
+            return False
+        return message.likeness is not None and message.likeness.origin in ("", self.destination)
+
     def find_counterpart(self, arrival: Arrival) -> Sighting | None:
         """Return the other side's sighting of the same failure, if that side has already reported it."""
         message, recovered_at = arrival.message, self.last_recovery_at
@@ -232,6 +258,9 @@ class Matcher:
 
     def __init__(self, connector: Connector, arrivals: Collection[Arrival]) -> None:
         letter_ids = [arrival.token.dead_letter_id for arrival in arrivals if arrival.token]
+        digests = {each.message.likeness.digest for each in arrivals if each.message.likeness and not each.token}
+        alike = fetch_all(_FIND_ALIKE_SQL, [list(digests), connector.name]) if digests else []
+        letter_ids += [row.id for row in alike]
         source_ids = [key for arrival in arrivals if arrival.identity or arrival.side for key in arrival.ids]
         only_source = None if connector.kind.is_trusted else connector.name
         rows = fetch_all(_LOCK_CANDIDATES_SQL, [uuid_array(letter_ids), uuid_array(source_ids), only_source])
@@ -248,12 +277,19 @@ class Matcher:
             self.by_first_id[letter.original_id or letter.source_id].append(letter)
             if letter.source == self.source:
                 self.own_by_source_id[letter.source_id] = letter
+        tokens = find_tokens(format_token(row.secret) for row in alike if row.is_awaited)
+        self.by_likeness: defaultdict[str, list[tuple[Candidate, IssuedToken | None]]] = defaultdict(list)
+        for row in alike:
+            if row.id in self.letters:
+                self.by_likeness[row.digest].append((self.letters[row.id], tokens.get(row.secret)))
 
     def match(self, arrival: Arrival) -> Match:
         """Apply the table at the top of this module."""
         letter = self.find_by_token(arrival)
         token = arrival.token if letter else None
         letter = letter or self.find_by_id(arrival)
+        if letter is None:
+            letter, token = self.find_by_likeness(arrival)
 
         if letter is None:
             return Match(Effect.CREATE, self.choose_source_id(arrival))
@@ -283,6 +319,18 @@ class Matcher:
             if not letter.original_id or letter.has_imported(arrival) or letter.find_counterpart(arrival):
                 return letter
         return None
+
+    def find_by_likeness(self, arrival: Arrival) -> tuple[Candidate | None, IssuedToken | None]:
+        """Return the letter that has this failure already, or else one whose recovery it can be, with its token."""
+        message = arrival.message
+        alike = self.by_likeness[message.likeness.digest] if message.likeness and not message.token else []
+        for letter, _token in alike:
+            if arrival.identity and letter.has_imported(arrival):
+                return letter, None
+        for letter, token in alike:
+            if token and letter.may_have_sent(message):
+                return letter, token
+        return None, None
 
     def choose_source_id(self, arrival: Arrival) -> UUID:
         """Avoid the ID of a letter with other content. Reopening that letter would discard one of the two messages."""

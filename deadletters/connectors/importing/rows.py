@@ -36,6 +36,7 @@ from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
 from deadletters.connectors.celery.broker_tasks import get_task_id
 from deadletters.connectors.celery.calls import compute_digest, compute_generic_digest
 from deadletters.connectors.importing.matching import (
+    MAX_CLOCK_SKEW,
     MAX_TYPE_LENGTH,
     NAMESPACE,
     Arrival,
@@ -63,7 +64,6 @@ MAX_BUILD_LENGTH = 150  # Leaves room for the truncation marker.
 _MAX_INTEGER = 2**31 - 1
 _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
-MAX_CLOCK_SKEW = timedelta(minutes=1)
 _MAX_NOTICE_LENGTH = 1_000
 _WARNING_CODES = frozenset(WarningCode)
 _REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)  # Above those of the client.
@@ -234,6 +234,7 @@ class RowBuilder:
             "message_format": message.message_format or self.connector.message_format,
             "identity": arrival.identity,
             "digest": arrival.digest,
+            "likeness": message.likeness and message.likeness.digest,
             "call": self.compute_call(arrival, headers),
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),

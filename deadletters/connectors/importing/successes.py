@@ -12,8 +12,7 @@ from uuid import UUID, uuid5
 from django.utils import timezone
 
 from deadletters.connectors.base import Success
-from deadletters.connectors.importing.matching import get_source_id
-from deadletters.connectors.importing.rows import MAX_CLOCK_SKEW
+from deadletters.connectors.importing.matching import MAX_CLOCK_SKEW, get_source_id
 from deadletters.models import MessageSuccess
 
 

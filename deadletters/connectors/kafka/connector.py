@@ -19,6 +19,7 @@ from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, Imported
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.frameworks import get_message_type
+from deadletters.connectors.frameworks.custom import CustomFormat, Reading
 from deadletters.connectors.kafka.consumers import ListedConsumer, is_topic_name, parse_topics
 from deadletters.connectors.kafka.headers import (
     Diagnosis,
@@ -94,6 +95,7 @@ class KafkaConnector(BrokerConnector):
         topics: For each dead-letter topic, the consumers that write to it. Each has a `group`, the `topic` that it
             reads, and either a `replay_topic` or `use_original_topic`.
         client: Further librdkafka properties, such as those for TLS and SASL.
+        header_names, envelope_reader: See `CustomFormat`.
     """
 
     label = "Kafka"
@@ -101,7 +103,6 @@ class KafkaConnector(BrokerConnector):
         FailureReason.BROKER_DEAD_LETTER: "Sent to a dead-letter topic",
         FailureReason.SERIALIZATION_ERROR: "Invalid message",
     }
-    supports_dry_run = True
 
     def __init__(
         self,
@@ -110,6 +111,8 @@ class KafkaConnector(BrokerConnector):
         servers: str,
         topics: Mapping[str, Sequence[Mapping[str, Any]]],
         client: Mapping[str, Any] | None = None,
+        header_names: Mapping[str, Any] | None = None,
+        envelope_reader: str | None = None,
     ) -> None:
         if not (servers and isinstance(servers, str)):
             raise ValueError('servers must be text such as "kafka1:9092,kafka2:9092".')
@@ -122,7 +125,8 @@ class KafkaConnector(BrokerConnector):
             for consumer in consumers
             if not consumer.uses_original_topic
         }
-        super().__init__(name, list(self.consumers), None, list(self.replay_groups))
+        custom_format = CustomFormat(header_names, envelope_reader, keep=get_application_headers)
+        super().__init__(name, list(self.consumers), None, list(self.replay_groups), custom_format)
         self.rules_digest = get_digest(self.consumers)
 
     def count_pending(self, cursor: Any) -> int:
@@ -145,16 +149,19 @@ class KafkaConnector(BrokerConnector):
         return reader
 
     def _convert(self, record: "Message", reader: Reader) -> ImportedMessage:
-        topic, key, value, warnings = str(record.topic()), record.key(), record.value(), [MAY_NOT_RETURN_WARNING]
+        topic, warnings = str(record.topic()), [MAY_NOT_RETURN_WARNING]
         if (pairs := _read_headers(record)) is None:
             pairs, warnings = [], [*warnings, UNREADABLE_HEADERS_WARNING]
+        reading = self._unwrap(record, pairs)
+        key, value, pairs = record.key(), record.value(), _encode_headers(reading)
         if reader.may_have_imported(record):
             warnings.append(READ_AGAIN_WARNING)
         names, headers = [name for name, _value in pairs], to_mapping(pairs)
         latest = get_latest(headers)
-        diagnosis, recovery = diagnose(names, latest, value), _read_recovery(latest)
+        diagnosis, recovery = diagnose(names, latest, value).add(reading), _read_recovery(latest)
         headers = {name: each for name, each in headers.items() if name not in _OWN_HEADERS}
-        properties = _build_properties(record, diagnosis, is_recovery=recovery is not None)
+        is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups  # Its consumer may drop our headers.
+        properties = _build_properties(record, diagnosis, is_recovery=is_replayed or recovery is not None)
         kept = get_application_headers(headers)
         if len(order := [name for name in names if name in kept]) > 1:
             properties["header_order"] = order
@@ -162,8 +169,9 @@ class KafkaConnector(BrokerConnector):
         position = f"{topic}/{record.partition()}/{record.offset()}"
         # A recreated topic repeats the offsets of the old one.
         occurrence = f"{reader.topics[topic]['id']} {position} {record.timestamp()[1]}"
-        identity, variant = _identify_original(record, diagnosis, kept) or (position, occurrence)
-        consumer_queue = diagnosis.topic or topic
+        consumer = self._find_consumer(properties)
+        identity, variant = _identify_original(record, diagnosis, kept, consumer) or (position, occurrence)
+        consumer_queue = consumer.topic if consumer and is_replayed else diagnosis.topic or topic
         route = self.update_route(Route(), topic, headers, properties)
         message = ImportedMessage(
             body=value or b"",
@@ -184,13 +192,22 @@ class KafkaConnector(BrokerConnector):
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
         )
-        # Frameworks copy headers to the records that a consumer writes.
-        if recovery and recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic):
+        message = reading.complete(message, kept)
+        if recovery and recovery.key_digest == _digest_key(key):
             message = self._link_to_letter(message, recovery, diagnosis, latest)
         if diagnosis.is_reference:
             reason = "Its share group did not copy the record's key and value to the dead-letter topic."
             return replace(message, destination=None, route=None, unrecoverable_reason=reason, warnings=())
         return message
+
+    def _unwrap(self, record: "Message", pairs: Pairs) -> Reading:
+        """Read a record in the team's own format. If it is an envelope, give it the original key and value."""
+        readable, value = [(name, to_readable(each)) for name, each in pairs], record.value()
+        reading = self.custom_format.read(value or b"", record.key(), readable, may_be_envelope=value is not None)
+        if reading.is_unwrapped:
+            record.set_key(reading.key)
+            record.set_value(reading.body)
+        return reading
 
     def _link_to_letter(
         self, message: ImportedMessage, recovery: _Recovery, diagnosis: Diagnosis, headers: Mapping[str, Any]
@@ -200,6 +217,14 @@ class KafkaConnector(BrokerConnector):
         If the group is unknown and several read the topic, it gets a warning instead. `headers` has the latest value of
         each header.
         """
+        consumer = self._find_consumer(message.properties)
+        if message.likeness and consumer and diagnosis.topic == consumer.topic != consumer.destination:
+            diagnosis = replace(diagnosis, topic="")  # A team's own code may name this topic for the replay topic too.
+        if diagnosis.topic not in (
+            "",
+            recovery.topic,
+        ):  # Frameworks copy headers to the records that a consumer writes.
+            return message
         intended_group = headers.get(GROUP_HEADER)
         if not diagnosis.group:
             consumers = self.consumers[message.imported_from]
@@ -254,6 +279,7 @@ class KafkaConnector(BrokerConnector):
         return consumer_group == (properties.get("consumer_group") or self._get_group(destination, properties))
 
     def redeliver(self, message: Redelivery) -> None:
+        message = self._read_letter(message)
         properties, topic = message.properties, message.destination
         if (group := self._get_group(topic, properties)) is None:
             raise Terminal(f'The option "topics" does not list "{topic}" for the consumer group of this letter.')
@@ -266,6 +292,22 @@ class KafkaConnector(BrokerConnector):
             kafka.get_producer(self.servers, self.client).send(topic, key=key, value=value, headers=headers)
         except kafka.TopicUnavailable as error:
             raise Terminal(str(error)) from error
+
+    def _read_letter(self, message: Redelivery) -> Redelivery:
+        """Return a letter as the present options read it. Raises `Terminal`."""
+        properties = dict(message.properties)
+        pairs = to_pairs(message.headers, properties.get("header_order", ()))
+        readable = [(name, to_readable(value)) for name, value in pairs]
+        consumers = self.consumers.get(str(properties.get("topic")), ())
+        origins = [consumer.topic for consumer in consumers if consumer.destination == message.destination]
+        reading = self.custom_format.read_letter(message, to_bytes(properties.get("key")), readable, origins)
+        if not reading.is_custom:
+            return message
+        properties |= {"key": reading.key, "header_order": [name for name, _value in reading.headers]}
+        if reading.consumer_group:
+            properties.setdefault("consumer_group", reading.consumer_group)
+        headers = to_mapping(_encode_headers(reading))
+        return replace(message, body=reading.body, headers=headers, properties=properties)
 
     def close(self) -> None:
         kafka.close_all()
@@ -283,16 +325,20 @@ def _read_headers(record: "Message") -> Pairs | None:
         return None
 
 
-def _identify_original(record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any]) -> tuple[str, str] | None:
+def _identify_original(
+    record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any], consumer: ListedConsumer | None
+) -> tuple[str, str] | None:
     """Return the identity and the variant that all dead letters of one record in one consumer group share.
 
     A consumer that stops before it has committed its offset dead-letters the record again. Any producer can write an
-    origin, and a recreated topic repeats its offsets, so the variant includes the key and the headers.
+    origin, and a recreated topic repeats its offsets, so the variant includes the key and the headers. A record
+    that names no group belongs to its only listed `consumer`.
     """
-    if not (diagnosis.group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
+    group = diagnosis.group or (consumer.group if consumer else "")
+    if not (group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
         return None
     timestamp = diagnosis.timestamp if diagnosis.has_failure_time else record.timestamp()[1]
-    variant = repr((record.topic(), diagnosis.group, timestamp, record.key(), record.value() is None, headers))
+    variant = repr((record.topic(), group, timestamp, record.key(), record.value() is None, headers))
     return f"{diagnosis.topic}/{diagnosis.partition}/{diagnosis.offset}", variant
 
 
@@ -344,6 +390,10 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
                 case [str(identity), str(message_type), str(topic), str(key_digest)]:
                     return _Recovery(identity, message_type, topic, key_digest)
     return None
+
+
+def _encode_headers(reading: Reading) -> Pairs:
+    return [(name, to_bytes(value)) for name, value in reading.headers]
 
 
 def _digest_key(key: bytes | None) -> str:

@@ -4,21 +4,22 @@ The names are those of Spring's `KafkaHeaders`, Connect's `DeadLetterQueueReport
 for share groups. A name can repeat, and its last value is the latest.
 """
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors.frameworks import read_report
-from deadletters.connectors.frameworks.reports import get_text
+from deadletters.connectors.frameworks.custom import Reading
+from deadletters.connectors.frameworks.reports import get_number, get_text, parse_number
 
 Pairs = Sequence[tuple[str, bytes | None]]
 
 _CONTROL_BYTES = bytes(set(range(32)) - set(b"\t\n\r"))
 _SPRING_GROUP = "kafka_dlt-original-consumer-group"
+_GUIDE_GROUP = "x-original-consumer-group"
 _SPRING_ORIGINS = ("kafka_dlt-original-", "kafka_original-", "x-original-")
 """Of the dead-letter recoverer, of @RetryableTopic and of Spring Cloud Stream."""
 _SPRING_ERRORS = ("kafka_dlt-exception-", "kafka_dlt-key-exception-", "kafka_exception-", "kafka_key-exception-")
@@ -28,15 +29,21 @@ _ORIGIN_FIELDS = ("topic", "partition", "offset", "timestamp", "timestamp-type")
 _PREFIXES_BY_TOPIC_HEADER = {
     f"{prefix}topic": prefix for prefix in (*_SPRING_ORIGINS, _CONNECT, _STREAMS, _SHARE_GROUP)
 }
-_BINARY_NUMBERS = {
+_NUMBERS = {
     *(prefix + field for prefix in _SPRING_ORIGINS for field in ("partition", "offset", "timestamp")),
     *("retry_topic-attempts", "retry_topic-backoff-timestamp", "retry_topic-original-timestamp"),
     "kafka_deliveryAttempt",
 }
 _FAILURE_HEADERS = {
     *(prefix + field for prefix in _SPRING_ORIGINS for field in _ORIGIN_FIELDS),
-    *_BINARY_NUMBERS,
-    *(_SPRING_GROUP, "x-exception-fqcn", "springDeserializerExceptionKey", "springDeserializerExceptionValue"),
+    *_NUMBERS,
+    *(
+        _SPRING_GROUP,
+        _GUIDE_GROUP,
+        "x-exception-fqcn",
+        "springDeserializerExceptionKey",
+        "springDeserializerExceptionValue",
+    ),
 }
 _FAILURE_PREFIXES = (*_SPRING_ERRORS, _CONNECT, _STREAMS, _SHARE_GROUP)
 
@@ -65,6 +72,19 @@ class Diagnosis:
     has_failure_time: bool = False
     is_reference: bool = False
 
+    def add(self, reading: Reading) -> "Diagnosis":
+        """Return the diagnosis with the origin that a team's own format gives, which comes first."""
+        if not reading.is_custom:
+            return self
+        return replace(
+            self,
+            topic=reading.origin or self.topic,
+            partition=self.partition if reading.partition is None else reading.partition,
+            offset=self.offset if reading.offset is None else reading.offset,
+            group=reading.consumer_group or self.group,
+            has_failure_time=True,
+        )
+
 
 def to_readable(value: bytes | None) -> str | bytes | None:
     """Return text as a string, and any other value unchanged. `to_bytes` reverses this exactly."""
@@ -83,9 +103,8 @@ def to_mapping(pairs: Pairs) -> dict[str, Any]:
     """Return readable headers by name. A repeated name has the list of its values."""
     values: dict[str, list[Any]] = {}
     for name, value in pairs:
-        is_number = name in _BINARY_NUMBERS and value and len(value) <= 8  # These are never sent again.
-        readable = int.from_bytes(value, signed=True) if value and is_number else to_readable(value)
-        values.setdefault(name, []).append(readable)
+        number = parse_number(value) if name in _NUMBERS else None  # These are never sent again.
+        values.setdefault(name, []).append(to_readable(value) if number is None else number)
     return {name: items[0] if len(items) == 1 else items for name, items in values.items()}
 
 
@@ -125,9 +144,9 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
     if prefix:
         origin = {
             "topic": get_text(latest, f"{prefix}topic"),
-            "partition": _get_number(latest, f"{prefix}partition"),
-            "offset": _get_number(latest, f"{prefix}offset"),
-            "timestamp": _get_number(latest, f"{prefix}timestamp"),
+            "partition": get_number(latest, f"{prefix}partition"),
+            "offset": get_number(latest, f"{prefix}offset"),
+            "timestamp": get_number(latest, f"{prefix}timestamp"),
         }
     if prefix == _CONNECT:
         connector = get_text(latest, f"{prefix}connector.name")
@@ -139,7 +158,7 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
         return Diagnosis(
             failure=_read_exception(latest, prefix, "exception"),
             group=get_text(latest, f"{prefix}group"),
-            attempts=_get_number(latest, f"{prefix}delivery.count") or 0,
+            attempts=get_number(latest, f"{prefix}delivery.count") or 0,
             is_reference=value is None,
             **origin,
         )
@@ -150,15 +169,21 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
             failure=_read_exception(latest, f"{error_prefix}exception-", "cause-fqcn", "fqcn"),
             group=get_text(latest, _SPRING_GROUP),
             # Spring numbers the attempt that would come next.
-            attempts=(_get_number(latest, "retry_topic-attempts") or 1) - 1,
+            attempts=(get_number(latest, "retry_topic-attempts") or 1) - 1,
             has_failure_time=True,
             **origin,
         )
+    group = get_text(latest, _GUIDE_GROUP) or get_text(latest, _SPRING_GROUP)
     if report := read_report(latest, value or b""):
         return Diagnosis(
-            failure=report.failure, type=report.type, attempts=report.attempts, has_failure_time=True, **origin
+            failure=report.failure,
+            group=group,
+            type=report.type,
+            attempts=report.attempts,
+            has_failure_time=True,
+            **origin,
         )
-    return Diagnosis(group=get_text(latest, _SPRING_GROUP), **origin)
+    return Diagnosis(group=group, **origin)
 
 
 def _read_exception(headers: Mapping[str, Any], prefix: str, *class_fields: str) -> Failure | None:
@@ -167,10 +192,3 @@ def _read_exception(headers: Mapping[str, Any], prefix: str, *class_fields: str)
     class_name = next(filter(None, (get_text(headers, prefix + field) for field in class_fields)), "")
     message = ": ".join(filter(None, [class_name, get_text(headers, f"{prefix}message")]))
     return Failure(message=message) if message else None
-
-
-def _get_number(headers: Mapping[str, Any], name: str) -> int | None:
-    value = headers.get(name)
-    if isinstance(value, str) and re.fullmatch(r"[0-9]{1,19}", value):
-        return int(value)
-    return value if isinstance(value, int) else None

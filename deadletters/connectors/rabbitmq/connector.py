@@ -12,8 +12,9 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import sha256
+from itertools import islice
 from ssl import CERT_REQUIRED
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -46,6 +47,7 @@ from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.frameworks import dramatiq, get_message_type, nservicebus
+from deadletters.connectors.frameworks.custom import CustomFormat, Reading
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.rabbitmq.headers import Diagnosis, diagnose, has_retry_loop
 from queues.conf import conf
@@ -238,6 +240,7 @@ class RabbitMQConnector(BrokerConnector):
         url: An `amqp://` or `amqps://` URL, including the virtual host.
         queues, destinations, known_queues: See `BrokerConnector`.
         ssl: TLS options for py-amqp, such as `ca_certs`, `certfile` and `keyfile`.
+        header_names, envelope_reader: See `CustomFormat`.
     """
 
     label = "RabbitMQ"
@@ -257,8 +260,10 @@ class RabbitMQConnector(BrokerConnector):
         destinations: Destinations | None = None,
         known_queues: Sequence[str] = (),
         ssl: Mapping[str, Any] | None = None,
+        header_names: Mapping[str, Any] | None = None,
+        envelope_reader: str | None = None,
     ) -> None:
-        super().__init__(name, queues, destinations, known_queues)
+        super().__init__(name, queues, destinations, known_queues, CustomFormat(header_names, envelope_reader))
         if not isinstance(url, str) or urlsplit(url).scheme not in ("amqp", "amqps"):
             raise ValueError("url must start with amqp:// or amqps://.")
         if ssl and urlsplit(url).scheme != "amqps":
@@ -285,6 +290,7 @@ class RabbitMQConnector(BrokerConnector):
 
         The cursor counts, by checksum, the messages that were stored and may not have been acknowledged.
         """
+        self.custom_format.load_reader()  # Fail before any message is taken.
         unsettled: Counter[str] = Counter(cursor)
         is_complete = True
         backlogs = deque(_Backlog(queue) for queue in self.queues)
@@ -306,6 +312,21 @@ class RabbitMQConnector(BrokerConnector):
             raise ConnectorError(" ".join(errors))
         if unsettled.total() and is_complete:
             yield Batch(cursor={})  # They did not return, so they had been acknowledged.
+
+    def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
+        """Take a few messages and return them. A quorum queue counts that, so it is not done twice to a message."""
+        self.custom_format.load_reader()
+        for queue in self.queues:
+            with closing(self._connect()) as session:
+                try:
+                    deliveries = list(islice(iter(partial(session.take, queue), None), count))
+                    messages = [self._convert(session, delivery, may_be_stored=False) for delivery in deliveries]
+                    for delivery in deliveries:
+                        if delivery.delivery_count:
+                            self._move_to_end(session, delivery)
+                except (OSError, AMQPError) as error:
+                    raise ConnectorError(self._describe_queue_error(queue, error)) from error
+            yield Batch(messages=messages)
 
     def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
         if backlog.remaining is None:
@@ -385,8 +406,34 @@ class RabbitMQConnector(BrokerConnector):
         return True
 
     def _convert(self, session: _Session, delivery: _Delivery, *, may_be_stored: bool) -> ImportedMessage:
+        reading = self.custom_format.read(delivery.body, delivery.routing_key.encode(), [*delivery.headers.items()])
+        delivery = replace(delivery, body=reading.body, headers=dict(reading.headers))
+        message = self._build_message(session, delivery, reading, may_be_stored=may_be_stored)
+        ignored = ("timestamp", "header_types", "user_id", "message_id" if reading.is_unwrapped else "")
+        compared = {f"property {name}": value for name, value in delivery.properties.items() if name not in ignored}
+        # Outside an envelope, the key is the one with which the message was sent to the dead-letter queue.
+        reading = replace(reading, key=reading.key if reading.is_unwrapped else None)
+        return reading.complete(message, remove_failure_headers(delivery.headers) | compared)
+
+    def _add_reading(self, diagnosis: Diagnosis, reading: Reading) -> Diagnosis:
+        """Add the origin and the routing key that a team's own format gives. Any sender can write them."""
+        if reading.origin and reading.origin not in self.queues and reading.origin != diagnosis.queue:
+            diagnosis = Diagnosis(failure=diagnosis.failure, type=diagnosis.type, queue=reading.origin)
+            if reading.origin not in self.list_queues():
+                doubt = (
+                    f'Only the message itself says that it failed in "{reading.origin}", which is not in known_queues.'
+                )
+                diagnosis = replace(diagnosis, doubt=doubt, is_guess=True)
+        if reading.is_unwrapped and reading.key:
+            diagnosis = replace(diagnosis, routing_keys=[reading.key.decode(errors="replace")])
+        return diagnosis
+
+    def _build_message(
+        self, session: _Session, delivery: _Delivery, reading: Reading, *, may_be_stored: bool
+    ) -> ImportedMessage:
         queue, headers, properties = delivery.queue, delivery.headers, dict(delivery.properties)
         diagnosis = diagnose(headers, queue, session.count_consumers, self.queues, delivery.body)
+        diagnosis = self._add_reading(diagnosis, reading)
         route = self.apply_rules(_build_route(diagnosis, headers, properties, [delivery.routing_key]), queue, headers)
         destination, reason = route.destination or "", ""
         if wire.UNREADABLE_HEADER in headers:
@@ -424,6 +471,7 @@ class RabbitMQConnector(BrokerConnector):
         )
 
     def redeliver(self, message: Redelivery) -> None:
+        message = self._read_letter(message)
         headers = remove_failure_headers(message.headers) | {TOKEN_HEADER: message.token}
         headers.pop("CC", None)
         properties = dict(message.properties)
@@ -451,6 +499,15 @@ class RabbitMQConnector(BrokerConnector):
         if not task_id and (actor_message := dramatiq.parse_message(body)):
             body = actor_message.restart(message.token, message.destination if message.is_rerouted else "")
         self._publish(body, headers, properties, message.destination, keys, requires_keys=is_planned)
+
+    def _read_letter(self, message: Redelivery) -> Redelivery:
+        """Return a letter as the present options read it. Raises `Terminal`."""
+        properties = dict(message.properties)
+        key = next((str(key).encode(errors="replace") for key in properties.get("routing_keys") or ()), None)
+        reading = self.custom_format.read_letter(message, key, [*message.headers.items()], self.queues)
+        if reading.is_unwrapped and reading.key:
+            properties["routing_keys"] = [reading.key.decode(errors="replace")]
+        return replace(message, body=reading.body, headers=dict(reading.headers), properties=properties)
 
     def _publish(
         self,

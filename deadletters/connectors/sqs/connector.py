@@ -22,6 +22,7 @@ from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.frameworks import Report, aws
+from deadletters.connectors.frameworks.custom import UNWRAPPED, CustomFormat, Reading
 from deadletters.connectors.sqs import envelopes
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
@@ -62,6 +63,7 @@ class SQSConnector(BrokerConnector):
         account_id: The AWS account that owns the queues, if it is not that of the credentials.
         visibility_timeout: Seconds after which SQS delivers a message again if the importer crashed.
         client: Arguments for `boto3.client`, such as `region_name` and `endpoint_url`.
+        header_names, envelope_reader: See `CustomFormat`.
     """
 
     label = "Amazon SQS"
@@ -80,8 +82,11 @@ class SQSConnector(BrokerConnector):
         account_id: str | None = None,
         visibility_timeout: int = 60,
         client: Mapping[str, Any] | None = None,
+        header_names: Mapping[str, Any] | None = None,
+        envelope_reader: str | None = None,
     ) -> None:
-        super().__init__(name, queues, destinations, known_queues)
+        custom_format = CustomFormat(header_names, envelope_reader, needs_text=True)
+        super().__init__(name, queues, destinations, known_queues, custom_format)
         if not isinstance(visibility_timeout, int) or not 1 <= visibility_timeout <= 43_200:
             raise ValueError("visibility_timeout must be a number of seconds from 1 to 43,200.")
         self.client_options = dict(client or {})
@@ -101,6 +106,7 @@ class SQSConnector(BrokerConnector):
         return total
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
+        self.custom_format.load_reader()  # Fail before any message is received.
         errors = []
         readers = deque((queue, self._receive(queue)) for queue in self.queues)
         readers.rotate(random.randrange(len(readers)))  # noqa: S311 - a slow import may end after one batch
@@ -118,6 +124,31 @@ class SQSConnector(BrokerConnector):
         if errors:
             raise ConnectorError(" ".join(errors))
 
+    def peek(self, cursor: Any, count: int) -> Generator[Batch, None, None]:  # noqa: ARG002
+        """Receive a few messages without hiding them. SQS still counts the receive."""
+        self.custom_format.load_reader()
+        for queue in self.queues:
+            with _describe_errors(queue):
+                state = self._get_client().get_queue_attributes(QueueUrl=self._get_url(queue), AttributeNames=["All"])
+                if state["Attributes"].get("RedrivePolicy"):
+                    raise ConnectorError(f'"{queue}" has a redrive policy, so a dry run could move its messages away.')
+                received = {each["MessageId"]: each for each in self._take(queue, min(count, MAX_RECEIVE), 0)}
+                messages = [
+                    self._read(each, queue, self._list_sources, self._get_size_limit) for each in received.values()
+                ]
+            yield Batch(messages=messages)
+
+    def _take(self, queue: str, count: int, visibility_timeout: int) -> list[dict[str, Any]]:
+        reply = self._get_client().receive_message(
+            QueueUrl=self._get_url(queue),
+            MaxNumberOfMessages=count,
+            WaitTimeSeconds=WAIT_SECONDS,
+            VisibilityTimeout=visibility_timeout,
+            MessageSystemAttributeNames=["All"],
+            MessageAttributeNames=["All"],
+        )
+        return list(reply.get("Messages", ()))
+
     def _receive(self, queue: str) -> Iterator[Batch]:
         client, url = self._get_client(), self._get_url(queue)
         state = client.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
@@ -129,19 +160,8 @@ class SQSConnector(BrokerConnector):
             )
         list_sources, get_size_limit = cache(self._list_sources), cache(self._get_size_limit)
         is_empty = True
-        while messages := client.receive_message(
-            QueueUrl=url,
-            MaxNumberOfMessages=MAX_RECEIVE,
-            WaitTimeSeconds=WAIT_SECONDS,
-            VisibilityTimeout=self.visibility_timeout,
-            MessageSystemAttributeNames=["All"],
-            MessageAttributeNames=["All"],
-        ).get("Messages"):
-            converted = []
-            for message in messages:
-                contents = envelopes.unpack(message["Body"].encode(), _read_attributes(message), message["Attributes"])
-                route, doubts = self._find_route(message, contents, queue, list_sources)
-                converted.append(_convert(message, contents, queue, route, doubts, get_size_limit(route.destination)))
+        while messages := self._take(queue, MAX_RECEIVE, self.visibility_timeout):
+            converted = [self._read(message, queue, list_sources, get_size_limit) for message in messages]
             yield Batch(messages=converted, warnings=warnings, acknowledge=partial(self._delete, queue, messages))
             is_empty = False
         # An interrupted import or another consumer has these messages. The count lags behind our own deletions, so
@@ -149,6 +169,24 @@ class SQSConnector(BrokerConnector):
         is_incomplete = is_empty and int(state.get("ApproximateNumberOfMessagesNotVisible", 0)) > 0
         if warnings or is_incomplete:
             yield Batch(warnings=warnings, is_incomplete=is_incomplete)
+
+    def _read(
+        self,
+        message: Mapping[str, Any],
+        queue: str,
+        list_sources: Callable[[str], list[str]],
+        get_size_limit: Callable[[str | None], int],
+    ) -> ImportedMessage:
+        key, attributes = _get_group(message["Attributes"]), _read_attributes(message)
+        reading = self.custom_format.read(message["Body"].encode(), key, [*attributes.items()])
+        if reading.is_custom:
+            message = _replace_contents(message, reading)
+        contents = envelopes.unpack(reading.body, _read_attributes(message), message["Attributes"])
+        if reading.origin and reading.origin not in self.queues:
+            contents = replace(contents, report=replace(contents.report, queue=reading.origin))
+        route, doubts = self._find_route(message, contents, queue, list_sources)
+        imported = _convert(message, contents, queue, route, doubts, get_size_limit(route.destination))
+        return reading.complete(imported, remove_failure_headers(contents.headers))
 
     def _find_route(
         self,
@@ -214,7 +252,7 @@ class SQSConnector(BrokerConnector):
 
     def redeliver(self, message: Redelivery) -> None:
         client = self._get_client(attempts=1)  # The outbox counts and limits the retries.
-        is_sending = False
+        message, is_sending = self._read_letter(message), False
         try:
             request = {**_build_request(message), "QueueUrl": self._get_url(message.destination)}
             is_sending = True
@@ -233,6 +271,17 @@ class SQSConnector(BrokerConnector):
             raise NotReady(f"SQS cannot be reached: {error}") from error
         except exceptions.ClientError as error:
             raise _translate_send_error(error, message.destination, is_sending=is_sending) from error
+
+    def _read_letter(self, message: Redelivery) -> Redelivery:
+        """Return a letter as the present options read it. Raises `Terminal`."""
+        properties = dict(message.properties)
+        if "envelope" in properties or envelopes.WRAPPER in properties:  # A framework's own envelope
+            properties[UNWRAPPED] = True
+        letter, key = replace(message, properties=properties), _get_group(properties)
+        reading = self.custom_format.read_letter(letter, key, [*message.headers.items()], self.queues)
+        if reading.is_unwrapped:
+            properties |= {"MessageAttributeTypes": {}, **_describe_group(reading.key)}
+        return replace(message, body=reading.body, headers=dict(reading.headers), properties=properties)
 
     def close(self) -> None:
         while self._clients:
@@ -285,6 +334,25 @@ def _find_framework_queue(report: Report, dead_letter_queue: str) -> str:
 def _read_attributes(message: Mapping[str, Any]) -> dict[str, Any]:
     attributes = message.get("MessageAttributes", {})
     return {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
+
+
+def _get_group(system_attributes: Mapping[str, Any]) -> bytes | None:
+    return str(system_attributes.get("MessageGroupId") or "").encode(errors="replace") or None
+
+
+def _describe_group(key: bytes | None) -> dict[str, str]:
+    return {"MessageGroupId": key.decode()} if key else {}
+
+
+def _replace_contents(message: Mapping[str, Any], reading: Reading) -> dict[str, Any]:
+    """Return a received message as it was before its consumer added its error or wrapped it."""
+    typed, values = message.get("MessageAttributes", {}), _read_attributes(message)
+    attributes = {
+        name: typed[name] if name in values and values[name] == value else _build_attribute(value)
+        for name, value in reading.headers
+    }
+    system = {**message["Attributes"], **_describe_group(reading.key)}
+    return {**message, "Body": reading.body.decode(), "MessageAttributes": attributes, "Attributes": system}
 
 
 def _get_type(headers: Mapping[str, Any]) -> str:

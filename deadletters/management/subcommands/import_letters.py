@@ -32,7 +32,17 @@ from deadletters.management.subcommands.show import format_tree
 from deadletters.reports.exports.letters import show_letter
 
 DRY_RUN_MESSAGES = 5
-DRY_RUN_FIELDS = ("type", "destination", "error", "warnings", "subjects", "metadata", "payload", "payload_hidden")
+DRY_RUN_FIELDS = (
+    "type",
+    "destination",
+    "error",
+    "detail",
+    "warnings",
+    "subjects",
+    "metadata",
+    "payload",
+    "payload_hidden",
+)
 
 
 def register(subparsers: Any) -> None:

@@ -158,7 +158,42 @@ def test_record_that_is_dead_lettered_twice_has_one_letter(source, lea):
     assert "done_before" in list_warning_codes(letter)
 
 
-def test_records_that_only_claim_the_same_origin_have_their_own_letters(source):
+def build_guide_headers(source, group_header=("x-original-consumer-group", "billing")):
+    origin = [("x-original-topic", source.topic), ("x-original-partition", "0"), ("x-original-offset", "1234")]
+    return [("x-exception-stacktrace", TRACE), *origin, group_header]
+
+
+@pytest.mark.parametrize("name", ["x-original-consumer-group", "kafka_dlt-original-consumer-group", "unrelated"])
+def test_record_with_the_guides_headers_that_is_written_twice_has_one_letter(source, name):
+    for timestamp in (1_700_000_000_000, 1_700_000_009_000):
+        source.write(b"{}", b"k", build_guide_headers(source, (name, "billing")), timestamp=timestamp)
+
+    assert [letter.destination for letter in import_from_source()] == [source.queue]
+
+
+@pytest.mark.parametrize("name", ["x-original-consumer-group", "kafka_dlt-original-consumer-group"])
+def test_groups_that_write_the_guides_headers_to_one_topic_have_their_own_letters(source, list_consumers, name):
+    list_consumers(source.consumer, {"group": "audit", "topic": source.topic, "replay_topic": "audit-replay"})
+    for group in ("billing", "audit"):
+        source.write(b"{}", b"k", build_guide_headers(source, (name, group)))
+
+    assert [letter.destination for letter in import_from_source()] == [source.queue, "audit-replay"]
+
+
+@pytest.mark.parametrize("prefix", ["x-original-", "kafka_dlt-original-", "__connect.errors."])
+def test_numbers_are_read_from_digits_and_from_binary(source, prefix):
+    for partition, offset in [(b"0", b"12345678"), (b"1234", b"7"), ((48).to_bytes(4), (49).to_bytes(8))]:
+        headers = {"topic": source.topic, "partition": partition, "offset": offset}
+        source.write(b"{}", b"k", [(prefix + name, value) for name, value in headers.items()])
+
+    stored = [json.loads(letter.metadata)["properties"] for letter in import_from_source()]
+
+    positions = [(each["original_partition"], each["original_offset"]) for each in stored]
+    assert positions == [(0, 12345678), (1234, 7), (48, 49)]
+
+
+def test_records_that_only_claim_the_same_origin_have_their_own_letters(source, list_consumers):
+    list_consumers(source.consumer, {"group": "audit", "topic": source.topic, "replay_topic": "audit-replay"})
     headers, group = build_spring_headers(source.topic), "kafka_dlt-original-consumer-group"
     differences = [(group, "audit"), (group, ""), (group, ""), ("tenant", "b"), ("kafka_dlt-original-timestamp", b"1")]
     for value, key in [(b"{}", b"k"), (b"[]", b"k"), (b"{}", b"other"), (b"", b"k"), (None, b"k")]:

@@ -1,0 +1,317 @@
+"""A team's own format, which the options `header_names` and `envelope_reader` describe for any broker."""
+
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from fnmatch import fnmatchcase
+from hashlib import sha256
+from inspect import signature
+from typing import Any
+
+from django.utils.module_loading import import_string
+
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, attribution
+from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.common.introspect import class_name
+from deadletters.common.redelivery import Redelivery, remove_failure_headers
+from deadletters.connectors.base import ConnectorError, ImportedMessage, Likeness, OriginalMessage, RawRecord
+from deadletters.connectors.frameworks.reports import get_number, get_text, parse_number, read_traceback
+from queues.core.outcomes import Terminal
+
+Pairs = Sequence[tuple[str, Any]]
+
+UNWRAPPED = "is_unwrapped"
+"""The property of a letter that holds the original message. Any other letter may still hold an envelope."""
+MAX_GROWTH_BYTES = 8 * 1024 * 1024
+"""How much larger than its envelope an original message can be."""
+MAX_NAME_LENGTH = 255
+
+UNREAD_WARNING = LetterWarning(
+    WarningCode.OTHER,
+    "The envelope reader failed on this record. The error is the reader's, and the payload is the raw record. "
+    "Recovery calls the reader again, and sends nothing if it still fails.",
+)
+MAY_NOT_RETURN_WARNING = LetterWarning(
+    WarningCode.MAY_NOT_RETURN,
+    "If this message fails again, it returns only if its consumer sends it to an imported dead-letter queue.",
+)
+
+_NAME_FIELDS = ("origin", "consumer_group")
+_TEXT_FIELDS = ("error_message", "error_type", "stack_trace", *_NAME_FIELDS)
+_NUMBER_FIELDS = ("partition", "offset", "attempts")
+_OWN_PREFIX = "deadletters-"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Reading:
+    """A record as the two options read it. An empty string or None means unknown.
+
+    Attributes:
+        body, key: Those of the message that failed.
+        headers: Its headers in order, and those that a broker, a framework or a recovery has added to the record.
+        is_custom: The record is in the team's own format.
+        is_unwrapped: The record was an envelope.
+        is_unread: The envelope reader has failed, and `failure` is its error.
+    """
+
+    body: bytes
+    key: bytes | None
+    headers: Pairs
+    failure: Failure | None = None
+    origin: str = ""
+    consumer_group: str = ""
+    partition: int | None = None
+    offset: int | None = None
+    attempts: int | None = None
+    detail: Mapping[str, Any] = field(default_factory=dict)
+    is_custom: bool = False
+    is_unwrapped: bool = False
+    is_unread: bool = False
+
+    def complete(self, message: ImportedMessage, compared: Mapping[str, Any]) -> ImportedMessage:
+        """Add the error and the rest of the reading to the message that a connector has built from it.
+
+        Args:
+            message: The connector's result.
+            compared: The headers and properties that tell this message from others with the same key and body.
+        """
+        if self.is_unread:
+            return replace(message, failure=self.failure, warnings=[UNREAD_WARNING, *message.warnings])
+        if not self.is_custom:
+            return message
+        failure = self.failure or message.failure
+        if self.detail:
+            failure = failure or Failure(message="")
+            failure = replace(failure, detail={**failure.detail, **self.detail})
+        warnings = list(message.warnings)
+        if not any(isinstance(each, LetterWarning) and each.code == WarningCode.MAY_NOT_RETURN for each in warnings):
+            warnings.append(MAY_NOT_RETURN_WARNING)
+        values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
+        facts = ascii([message.imported_from, self.consumer_group, self.key, values])
+        return replace(
+            message,
+            failure=failure,
+            attempts=self.attempts or message.attempts,
+            properties={**message.properties, UNWRAPPED: True} if self.is_unwrapped else message.properties,
+            warnings=warnings,
+            likeness=Likeness(sha256(facts.encode() + self.body).hexdigest(), self.origin),
+        )
+
+
+class CustomFormat:
+    """Reads records by the two options. Without them, it changes nothing.
+
+    Args:
+        header_names: Maps fields of `OriginalMessage` to the headers that have them, and "other" to a list of patterns
+            for further headers that describe the failure.
+        envelope_reader: The dotted path of a function that takes a `RawRecord`, and returns an `OriginalMessage` or
+            None. It is imported when it is first needed, because its module may need Django's models.
+        keep: Returns the headers without those that the connector itself reads and removes.
+        needs_text: The broker carries only bodies in UTF-8.
+
+    Raises:
+        ValueError: An option is invalid.
+    """
+
+    def __init__(
+        self,
+        header_names: Mapping[str, Any] | None = None,
+        envelope_reader: str | None = None,
+        *,
+        keep: Callable[[Mapping[str, Any]], Mapping[str, Any]] = remove_failure_headers,
+        needs_text: bool = False,
+    ) -> None:
+        if not (envelope_reader is None or (isinstance(envelope_reader, str) and "." in envelope_reader)):
+            raise ValueError('envelope_reader must be the dotted path of a function, such as "shop.envelopes.read".')
+        self.names, self.patterns = _parse_header_names({} if header_names is None else header_names)
+        self.reader_path, self.keep, self.needs_text = envelope_reader, keep, needs_text
+
+    def load_reader(self) -> Callable[[RawRecord], object] | None:
+        """Return the envelope reader, if there is one. Raises `ConnectorError` if it cannot be imported or called."""
+        if self.reader_path is None:
+            return None
+        try:
+            reader: Callable[[RawRecord], object] = import_string(self.reader_path)
+            signature(reader).bind(None)
+        except Exception as error:  # Importing runs the team's module.
+            text = f"envelope_reader must be the dotted path of a function with one argument: {error}"
+            raise ConnectorError(text) from error
+        return reader
+
+    def read(self, body: bytes, key: bytes | None, headers: Pairs, *, may_be_envelope: bool = True) -> Reading:
+        """Read a record, whatever it contains and whatever the envelope reader does. See `load_reader` for errors."""
+        reading = Reading(body=body, key=key, headers=headers)
+        if may_be_envelope and (reader := self.load_reader()):
+            record = RawRecord(body=body, key=key, headers=dict(headers))
+            try:
+                if (original := reader(record)) is not None:
+                    reading = self._unwrap(reading, original)
+            except (Exception, SystemExit) as error:
+                return replace(reading, failure=attribution(error), is_unread=True)
+        return self._read_headers(reading) if self.names or self.patterns else reading
+
+    def read_letter(self, letter: Redelivery, key: bytes | None, headers: Pairs, origins: Collection[str]) -> Reading:
+        """Read a letter before it is sent, because it may be older than the options or than a fix of the reader.
+
+        Args:
+            letter: The letter.
+            key, headers: Those of its record.
+            origins: Where else than in its destination it may have failed.
+
+        Raises:
+            Terminal: The reader has failed, or the letter has got its destination without knowing its origin.
+        """
+        may_be_envelope = not (letter.properties.get(UNWRAPPED) or letter.properties.get("is_tombstone"))
+        reading = self.read(letter.body, key, headers, may_be_envelope=may_be_envelope)
+        if reading.is_unread and reading.failure:
+            # The error's text may quote the payload, whose secrets are hidden only in the letter's own error.
+            name = reading.failure.message.partition(":")[0]
+            raise Terminal(f"The envelope reader {self.reader_path} failed with {name}. Fix it, and recover again.")
+        if reading.origin not in ("", letter.destination, *origins) and not letter.is_rerouted:
+            raise Terminal(f'The message says that it failed in "{reading.origin}". Choose its destination.')
+        return reading
+
+    def _is_named(self, header: object) -> bool:
+        name = str(header)
+        is_listed = name in self.names.values() or any(fnmatchcase(name, pattern) for pattern in self.patterns)
+        return is_listed and not name.startswith(_OWN_PREFIX)
+
+    def _read_headers(self, reading: Reading) -> Reading:
+        """Move the named headers into the fields that the envelope has left empty, and the others into the detail."""
+        found = {name: value for name, value in reading.headers if self._is_named(name)}
+        if not found:
+            return reading
+        texts = {name: get_text(found, self.names.get(name, "")) for name in _TEXT_FIELDS}
+        numbers = {name: get_number(found, self.names.get(name, "")) for name in _NUMBER_FIELDS}
+        origin: dict[str, Any] = {name: texts[name] for name in _NAME_FIELDS} | numbers
+        others = {str(name): value for name, value in found.items() if name not in self.names.values()}
+        return replace(
+            reading,
+            headers=[(name, value) for name, value in reading.headers if name not in found],
+            failure=reading.failure
+            or _build_failure(texts["error_type"], texts["error_message"], texts["stack_trace"]),
+            detail={**reading.detail, **others},
+            is_custom=True,
+            **{name: value for name, value in origin.items() if getattr(reading, name) in ("", None)},
+        )
+
+    def _unwrap(self, record: Reading, original: object) -> Reading:
+        """Return the reading of an envelope. Raises an exception if the reader's result is not valid."""
+        if not isinstance(original, OriginalMessage):
+            raise TypeError(f"The envelope reader returned {class_name(original)}, not an OriginalMessage or None.")
+        _check_fields(original)
+        outer = dict(record.headers)
+        body = _encode(original.body)
+        key = None if original.key is None else _encode(original.key)
+        headers = _list_headers(original.headers or ())
+        _check_size(original, headers, record)
+        if self.needs_text:
+            body.decode()
+            (key or b"").decode()
+
+        # The record's other headers belong to the envelope, unless the reader has returned them.
+        kept, inner = self.keep(outer), dict(headers)
+        added = {
+            name for name in outer if name not in kept or self._is_named(name) or str(name).startswith(_OWN_PREFIX)
+        }
+        dropped = {name: value for name, value in outer.items() if name not in added and name not in inner}
+        detail = {**(original.detail or {}), **({"envelope_headers": dropped} if dropped else {})}
+        limit = SizeLimit(
+            characters=DEFAULT_LIMITS.detail, items=DEFAULT_LIMITS.detail_items, depth=DEFAULT_LIMITS.detail_depth
+        )
+        return Reading(
+            body=body,
+            key=key,
+            headers=[pair for pair in headers if pair[0] not in added]
+            + [pair for pair in record.headers if pair[0] in added],
+            failure=_build_failure(original.error_type or "", original.error_message or "", original.stack_trace or ""),
+            origin=original.origin or "",
+            consumer_group=original.consumer_group or "",
+            partition=parse_number(original.partition),
+            offset=parse_number(original.offset),
+            attempts=parse_number(original.attempts),
+            detail=to_json_safe(detail, limit),
+            is_custom=True,
+            is_unwrapped=True,
+        )
+
+
+def _parse_header_names(option: object) -> tuple[dict[str, str], list[str]]:
+    """Return the name of each field's header, and the patterns for other headers. Raises ValueError."""
+    fields = (*_TEXT_FIELDS, *_NUMBER_FIELDS)
+    if not isinstance(option, Mapping):
+        raise ValueError('header_names must map fields to headers, as in {"error_message": "error"}.')  # noqa: TRY004
+    names = {name: header for name, header in option.items() if name != "other"}
+    patterns = option.get("other", [])
+    for name, header in names.items():
+        if name not in fields:
+            raise ValueError(f'header_names has no field "{name}". Its fields are {", ".join(fields)} and other.')
+        if not _is_name(header):
+            raise ValueError(f'header_names["{name}"] must be the name of a header.')
+    if not (isinstance(patterns, list | tuple) and all(map(_is_name, patterns))):
+        raise ValueError('header_names["other"] must be a list of names or patterns, such as ["dlq.*"].')
+    return names, list(patterns)
+
+
+def _check_fields(original: OriginalMessage) -> None:
+    """Raise an exception for an invalid value. No error quotes a value, which may be a secret."""
+    types: dict[str, tuple[type, ...]] = {
+        "body": (bytes, str),
+        "key": (bytes, str),
+        "headers": (Mapping, list, tuple),
+        "detail": (Mapping,),
+        **dict.fromkeys(_TEXT_FIELDS, (str,)),
+        **dict.fromkeys(_NUMBER_FIELDS, (int, str)),
+    }
+    for name, allowed in types.items():
+        value = getattr(original, name)
+        if value is None and name != "body":
+            continue
+        if isinstance(value, bool) or not isinstance(value, allowed):
+            expected = " or ".join(each.__name__ for each in allowed)
+            raise TypeError(f"OriginalMessage.{name} must be {expected}, not {class_name(value)}.")
+        if name in _NUMBER_FIELDS and parse_number(str(value)) is None:
+            raise ValueError(f"OriginalMessage.{name} must be an integer of up to 19 digits.")
+        if name in _NAME_FIELDS and value and not _is_name(value):
+            raise ValueError(f"OriginalMessage.{name} must be up to {MAX_NAME_LENGTH} printable characters.")
+
+
+def _list_headers(headers: Mapping[str, Any] | Pairs) -> Pairs:
+    pairs = []
+    for pair in headers.items() if isinstance(headers, Mapping) else headers:
+        match pair:
+            case [name, value] if _is_name(name):
+                pairs.append((name, value))
+            case _:
+                raise ValueError("Each of OriginalMessage.headers must have a printable name and a value.")
+    return pairs
+
+
+def _check_size(original: OriginalMessage, headers: Pairs, record: Reading) -> None:
+    outer = dict(record.headers)
+    size = sum(len(getattr(original, name) or "") for name in ("body", "key", *_TEXT_FIELDS))
+    size += sum(len(name) + _measure(value) for name, value in headers if value is not outer.get(name))
+    if size > len(record.body) + MAX_GROWTH_BYTES:
+        raise ValueError(f"The envelope reader's result exceeds the record by over {MAX_GROWTH_BYTES:,} bytes.")
+
+
+def _measure(header: object) -> int:
+    """Return the size of a header's value. Raises an exception unless it is bytes or a JSON value in valid Unicode."""
+    return len(header if isinstance(header, bytes) else json.dumps(header, ensure_ascii=False).encode())
+
+
+def _encode(value: bytes | str) -> bytes:
+    return value.encode() if isinstance(value, str) else bytes(value)
+
+
+def _is_name(value: object) -> bool:
+    return isinstance(value, str) and 0 < len(value) <= MAX_NAME_LENGTH and value.isprintable()
+
+
+def _build_failure(error_type: str, message: str, trace: str) -> Failure | None:
+    from_trace = read_traceback(trace.rstrip())
+    if from_trace and error_type in from_trace.message and message in from_trace.message:
+        return from_trace
+    summary = message if message.startswith(f"{error_type}:") else ": ".join(filter(None, [error_type, message]))
+    return Failure(message=summary, trace=trace.rstrip()) if summary else None
