@@ -163,8 +163,7 @@ class KafkaConnector(BrokerConnector):
         is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups  # Its consumer may drop our headers.
         properties = _build_properties(record, diagnosis, is_recovery=is_replayed or recovery is not None)
         kept = get_application_headers(headers)
-        if len(order := [name for name in names if name in kept]) > 1:
-            properties["header_order"] = order
+        properties |= _describe_order(names, kept)
 
         position = f"{topic}/{record.partition()}/{record.offset()}"
         # A recreated topic repeats the offsets of the old one.
@@ -193,7 +192,7 @@ class KafkaConnector(BrokerConnector):
             warnings=[*route.warnings, *warnings],
         )
         message = reading.complete(message, kept)
-        if recovery and recovery.key_digest == _digest_key(key):
+        if recovery:
             message = self._link_to_letter(message, recovery, diagnosis, latest)
         if diagnosis.is_reference:
             reason = "Its share group did not copy the record's key and value to the dead-letter topic."
@@ -217,6 +216,8 @@ class KafkaConnector(BrokerConnector):
         If the group is unknown and several read the topic, it gets a warning instead. `headers` has the latest value of
         each header.
         """
+        if recovery.key_digest != _digest_key(to_bytes(message.properties.get("key"))):
+            return message
         consumer = self._find_consumer(message.properties)
         if message.likeness and consumer and diagnosis.topic == consumer.topic != consumer.destination:
             diagnosis = replace(diagnosis, topic="")  # A team's own code may name this topic for the replay topic too.
@@ -390,6 +391,11 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
                 case [str(identity), str(message_type), str(topic), str(key_digest)]:
                     return _Recovery(identity, message_type, topic, key_digest)
     return None
+
+
+def _describe_order(names: Sequence[str], kept: Mapping[str, Any]) -> dict[str, list[str]]:
+    order = [name for name in names if name in kept]
+    return {"header_order": order} if len(order) > 1 else {}
 
 
 def _encode_headers(reading: Reading) -> Pairs:
