@@ -73,11 +73,12 @@ class Diagnosis:
     is_reference: bool = False
 
     def add(self, reading: Reading) -> "Diagnosis":
-        """Return the diagnosis with the origin that a team's own format gives, which comes first."""
+        """Return the diagnosis with the error and the origin of a team's own format, which come first."""
         if not reading.is_custom:
             return self
         return replace(
             self,
+            failure=reading.failure or self.failure,
             topic=reading.origin or self.topic,
             partition=self.partition if reading.partition is None else reading.partition,
             offset=self.offset if reading.offset is None else reading.offset,
