@@ -21,6 +21,7 @@ from deadletters.base.filters import reason_name
 from deadletters.base.labels import get_label, get_reason_title
 from deadletters.base.permissions import VIEW
 from deadletters.common.failures.reasons import SOURCE_REASONS
+from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.contents.subjects.queries import count_by_subject
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
@@ -129,7 +130,7 @@ class DeadLetterAdmin(TriageAdmin):
 
     @admin.display(description="warnings")
     def warnings_table(self, letter: DeadLetter) -> str:
-        return table(("warning",), [(warning,) for warning in letter.get_warnings()])
+        return table(("warning",), [(warning,) for warning in get_masked_warnings(letter)])
 
     @admin.display(description="subjects")
     def subjects_table(self, letter: DeadLetter) -> str:

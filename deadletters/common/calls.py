@@ -5,7 +5,7 @@ as "user, password, *rest", which is stored as `parameters` in the metadata, bes
 other tasks whose signatures are in the message follow, as in "order_id; shop.login(user, password)".
 
 For masking, the texts of later builds can follow, each after `BUILD_SEPARATOR`. Only the first text names arguments.
-`UNREGISTERED` comes last if a worker has reported the task as unregistered.
+`HIDDEN` can follow the first text. `UNREGISTERED` comes last if a worker has reported the task as unregistered.
 """
 
 import inspect
@@ -20,6 +20,8 @@ MAX_PARAMETERS_LENGTH = 5_000
 BUILD_SEPARATOR = ";;"
 UNREGISTERED = f"{BUILD_SEPARATOR}?"
 """Masks the positional strings that have no name. Must match `deadletters_get_later_parameters`."""
+HIDDEN = f"{BUILD_SEPARATOR}!"
+"""Precedes the metadata's `hidden_arguments`: "args", "kwargs" or both, which the sender has hidden from logs."""
 _MAX_NAME_LENGTH = 100
 _LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
 _QUOTED_ARGUMENTS = re.compile(r"(Can\\*'t retry .{1,300}?\]) args:.*", re.DOTALL)

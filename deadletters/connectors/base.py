@@ -161,6 +161,8 @@ class ImportedMessage:
         failure: The error, with any subjects and detail.
         reason: A `FailureReason`, which policies match. The built-in connectors narrow it with a `SourceReason`.
         failed_at: An aware datetime. Defaults to the time of the import.
+        sent_at: The message's own time, if `failed_at` may be later than its failure. A new letter is purged if one of
+            its subjects has been erased since.
         attempts: How many times the source tried the message, or 0 if that is unknown.
         build: The version of the application that failed, if known.
         stream: Messages with the same stream name are redelivered in the order in which they failed.
@@ -191,6 +193,7 @@ class ImportedMessage:
     failure: Failure | None = None
     reason: int | SourceReason = FailureReason.BROKER_DEAD_LETTER
     failed_at: datetime | None = None
+    sent_at: datetime | None = None
     attempts: int = 0
     build: str = ""
     stream: str | None = None

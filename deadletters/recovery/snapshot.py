@@ -14,6 +14,7 @@ from deadletters.base.exceptions import error_message
 from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.connectors import destinations
+from deadletters.contents.payloads.secrets import load_letter_secrets
 from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RecoveryStatus, RunState
 from deadletters.models.recovery import TRIED_POSITION
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -108,7 +109,7 @@ UPDATE deadletters_recovery_items i
 """
 
 _WARNED_ITEMS_SQL = """
-    SELECT i.item_id, w.warnings, w.blocking
+    SELECT i.item_id, i.dead_letter_id, w.warnings, w.blocking
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (
            SELECT * FROM wh_dead_letters d
@@ -120,10 +121,12 @@ _WARNED_ITEMS_SQL = """
        AND cardinality(w.warnings) > 0
 """
 
-# Each row has a warning, the number of distinct warnings, and the number of letters with more than a notice.
+# Each row has a warning, a letter with it, the number of distinct warnings, and the number of letters with more than
+# a notice.
 _WARNINGS_SQL = f"""
 WITH items AS MATERIALIZED ({_WARNED_ITEMS_SQL})
-SELECT warning, count(*) OVER () AS distinct_warnings, (SELECT count(blocking) FROM items) AS letters
+SELECT warning, min(dead_letter_id::text)::uuid AS letter_id,
+       count(*) OVER () AS distinct_warnings, (SELECT count(blocking) FROM items) AS letters
   FROM items, unnest(warnings) AS warning GROUP BY 1
  ORDER BY bool_or(warning = ANY (blocking)) IS NOT TRUE, count(*) DESC, 1 LIMIT %(limit)s
 """  # noqa: S608 - built from constants
@@ -211,6 +214,8 @@ def _save_warnings(run_id: UUID) -> None:
         warnings = [row.warning for row in rows]
         if distinct > len(rows):  # Nobody can acknowledge a warning that the review does not show.
             letters -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=warnings)
+        secrets = load_letter_secrets({row.letter_id for row in rows})
+        warnings = list(dict.fromkeys(secrets[row.letter_id].hide(row.warning) for row in rows))
         RecoveryRun.objects.filter(pk=run_id).update(warnings=warnings, warned_count=letters)
 
 

@@ -14,7 +14,8 @@ from decimal import Decimal
 from functools import cached_property
 from typing import Any, Self
 
-from deadletters.common.calls import BUILD_SEPARATOR, UNREGISTERED, get_linked_parameters, name_positions
+from deadletters.common.argument_reprs import REPR_HEADERS
+from deadletters.common.calls import BUILD_SEPARATOR, HIDDEN, UNREGISTERED, get_linked_parameters, name_positions
 from deadletters.common.json_text import (
     MAX_DEPTH,
     Gap,
@@ -27,7 +28,7 @@ from deadletters.common.json_text import (
 from deadletters.common.text import join_pointer, make_storable
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 4
+WALKER_VERSION = 5
 """Increase this when a change to this module or to `quoted` changes its results, so that stored views are rebuilt."""
 
 MAX_VALUES = 50_000
@@ -195,7 +196,8 @@ class _Walker:
             self.masks_unnamed = parameters.endswith(UNREGISTERED)
             if self.masks_unnamed:
                 self.mark_unnamed(call, parameters)
-            for text in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS):
+            self.mark_hidden(call, parameters.partition(HIDDEN)[2].partition(BUILD_SEPARATOR)[0].split())
+            for text in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS + 1):
                 self.mark_arguments(call, text)
                 for task, names in get_linked_parameters(text).items():
                     self.linked_parameters.setdefault(task, []).append(names)
@@ -223,6 +225,21 @@ class _Walker:
         for part, key, name, _ in arguments:
             if name in secret_names:
                 self.secret_arguments.setdefault(id(part), (part, set()))[1].add(key)
+
+    def mark_hidden(self, call: Sequence[tuple[Any, Any]], members: Sequence[str]) -> None:
+        """Mark every argument in those `members` of a call that its sender has hidden: "args", "kwargs" or both."""
+        for member, part in call:
+            if member in members:
+                keys = range(len(part)) if type(part) in (list, tuple) else dict(_get_pairs(part))
+                self.secret_arguments.setdefault(id(part), (part, set()))[1].update(keys)
+
+    def mark_hidden_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
+        """If an object is a Celery signature, mark the arguments for which its options have a repr."""
+        members = dict(pairs)
+        if "task" in members and (options := dict(_get_pairs(members.get("options")))):
+            hidden = [member for member, name in REPR_HEADERS.items() if options.get(name) is not None]
+            # A group or chain passes its options on to its tasks, which are among its own keyword arguments.
+            self.mark_hidden(pairs, list(REPR_HEADERS) if hidden and members.get("subtask_type") else hidden)
 
     def mark_unnamed(self, call: Sequence[tuple[Any, Any]], parameters: str = "") -> None:
         """Mark unnamed positional strings as secrets, also inside lists. Objects are masked by their keys."""
@@ -295,6 +312,7 @@ class _Walker:
             self.mark_workflow_step(pairs)
         if self.linked_parameters:
             self.mark_signature(pairs)
+        self.mark_hidden_signature(pairs)
         siblings = pairs
         pairs, keys = self.visit_keys(siblings, depth)
         # The rules do not get a key that is too long to examine. Its value is masked instead.
@@ -399,7 +417,13 @@ def _find_secret_members(pairs: Sequence[tuple[Any, Any]], unread: Set[Any]) -> 
     # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
     if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
         items += _UNREAD_SIBLINGS.items()
-    return find_secret_keys(items) | _find_opaque_keys(items) | unread
+    keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
+    members = dict(items)
+    if "key_number" in members:  # The bytes of a Kafka record's key, as an integer.
+        text = members.get("key")
+        if "key" in keys or (isinstance(text, str) and mask_text(text) != text):
+            keys.add("key_number")
+    return keys
 
 
 def _find_opaque_keys(items: Sequence[tuple[Any, Any]]) -> set[Any]:

@@ -46,6 +46,7 @@ from deadletters.client.messaging.messages import (
     parse_eta,
 )
 from deadletters.client.storage import journal
+from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.exceptions import is_terminal
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
@@ -153,6 +154,7 @@ class Attempt:
         follows_delivery: An earlier delivery of the task may have died.
         is_periodic: Beat has sent the task.
         published: The `retries` header of each message that was published with the task's name, by its ID.
+        hiding_reprs: The headers with which the sender has hidden the task's arguments.
         retry_at: When the retry that a recovered task has published is due.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
             while it handles a lost connection has one for all its life.
@@ -169,6 +171,7 @@ class Attempt:
     is_periodic: bool = False
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
+    hiding_reprs: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
     retry_at: datetime | None = None
 
@@ -351,6 +354,20 @@ def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_:
 
 
 @log_hook_errors
+def _find_reprs(task: Task, task_id: str, args: Any, kwargs: Any, **_: Any) -> None:
+    if attempt := _get_attempt(task, task_id):  # Now, because the task can change its arguments.
+        attempt.hiding_reprs = find_hiding_reprs(vars(task.request), args, kwargs)
+
+
+@log_hook_errors
+def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+    """Keep hidden arguments hidden in a retry, for which Celery writes new reprs."""
+    attempt = _current.get()
+    if attempt and attempt.hiding_reprs and sender == attempt.task_name and headers.get("id") == attempt.task_id:
+        headers.update(attempt.hiding_reprs | find_hiding_reprs(headers, body[0], body[1]))
+
+
+@log_hook_errors
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     attempt = _current.get()
     if attempt and sender == attempt.task_name:
@@ -481,8 +498,10 @@ def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool
 
 # A pool process that is spawned instead of forked imports this module when it receives its first task.
 signals.task_prerun.connect(_prepare_task)
+signals.task_prerun.connect(_find_reprs)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)
 signals.before_task_publish.connect(_pass_on_periodic_mark)
+signals.before_task_publish.connect(_pass_on_reprs)
 signals.after_task_publish.connect(_record_publish)

@@ -1,7 +1,7 @@
 """The headers and routing of Celery's task messages. See "Message Protocol" in Celery's documentation."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -48,7 +48,7 @@ ORIGINAL_PROPERTY = "deadletters"
 
 ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 """Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
-so they are not stored. Without a replacement, Celery would log arguments that the sender chose to hide."""
+so a letter keeps only those with which the sender has hidden the arguments. A recovery has these values otherwise."""
 
 TIME_LIMIT_FACTOR = 10
 
@@ -71,7 +71,18 @@ def restart_task(
     """
     eta = headers["eta"] if _is_past(headers.get("eta")) else None  # A task can read it as its scheduled time.
     fresh_start = {"retries": 0, "eta": eta, "expires": None, "timelimit": time_limits or [None, None]}
-    return {**headers, **fresh_start, **ARGUMENT_HEADERS, RECOVERED_TASK_HEADER: task_id or headers.get("id")}
+    reprs = {name: text for name, text in ARGUMENT_HEADERS.items() if headers.get(name) is None}
+    return {**headers, **fresh_start, **reprs, RECOVERED_TASK_HEADER: task_id or headers.get("id")}
+
+
+def remove_reprs(headers: Mapping[str, Any], kept: Collection[str]) -> dict[str, Any]:
+    """Return the headers without `ARGUMENT_HEADERS`, except those in `kept` that are not from `restart_task`."""
+    placeholders = ARGUMENT_HEADERS if RECOVERED_TASK_HEADER in headers else {}
+    return {
+        name: value
+        for name, value in headers.items()
+        if name not in ARGUMENT_HEADERS or (name in kept and value != placeholders.get(name))
+    }
 
 
 def extend_time_limit(sent: Any, own: float | None) -> float | None:

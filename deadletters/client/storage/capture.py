@@ -36,12 +36,14 @@ from deadletters.client.messaging.messages import (
     Recovery,
     find_queues,
     get_routing,
+    remove_reprs,
 )
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.storage.counts import TaskCounter
 from deadletters.client.storage.deaths import MAX_DEATHS
 from deadletters.client.storage.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
+from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.calls import describe_parameters
 from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
@@ -245,7 +247,7 @@ class Capture:
         `payload` is the decoded body, if Celery has decoded it.
         """
         body = get_body_bytes(message.body, message.content_encoding)
-        headers = {name: value for name, value in message.headers.items() if name not in ARGUMENT_HEADERS}
+        headers = remove_reprs(message.headers, kept=self._select_reprs(message, payload))
         properties = {name: value for name, value in message.properties.items() if name not in _DELIVERY_PROPERTIES}
         properties |= {"content_type": message.content_type, "content_encoding": message.content_encoding}
         if attributes := message.delivery_info.get("sqs_message", {}).get("MessageAttributes"):
@@ -298,6 +300,15 @@ class Capture:
             "warnings": [warning.text for warning in warnings],
             "warning_codes": [str(warning.code) for warning in warnings],
         }
+
+    def _select_reprs(self, message: Message, payload: Any) -> Record:
+        """Return the reprs that may hide arguments. The dashboard decides that for a body which it can decode."""
+        if message.content_type in READABLE_TYPES:
+            return ARGUMENT_HEADERS
+        if self.options.report_arguments and type(payload) in (list, tuple):
+            with suppress(Exception):  # A pickle can contain any object.
+                return find_hiding_reprs(message.headers, payload[0], payload[1])
+        return {}
 
     def _describe_payload(self, payload: Any, content_type: str | None) -> Record:
         """Return the field of a record that shows a body which only the worker can decode, such as a pickle."""

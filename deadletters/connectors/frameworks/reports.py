@@ -101,6 +101,15 @@ def read_traceback(text: str) -> Failure | None:
     return Failure.from_stored(text, None)
 
 
+def parse_epoch(value: object) -> datetime | None:
+    """Read seconds or milliseconds since 1970. Return None for anything but a time between 2001 and 2286."""
+    if isinstance(value, int):
+        for seconds in (value, value / 1000):
+            if 10**9 <= seconds < 10**10:
+                return datetime.fromtimestamp(seconds, UTC)
+    return None
+
+
 def build_dotnet_failure(*, exception_type: str, message: str, trace: str) -> Failure | None:
     if exception_type and trace.startswith(exception_type):  # The trace is the complete Exception.ToString().
         return Failure.from_stored(trace, None)

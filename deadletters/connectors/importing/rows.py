@@ -16,9 +16,11 @@ from deadletters.client.messaging.messages import (
     PARAMETERS_HEADER,
     REASON_HEADER,
     is_sent_by_beat,
+    remove_reprs,
 )
 from deadletters.common import typed_json
-from deadletters.common.calls import get_parameters
+from deadletters.common.argument_reprs import REPR_HEADERS, find_hiding_reprs
+from deadletters.common.calls import HIDDEN, get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.failures.reasons import SourceReason
@@ -165,7 +167,12 @@ class RowBuilder:
             for key, value in message.headers.items()
             if key not in (TOKEN_HEADER, PARAMETERS_HEADER, BY_NAME_HEADER, REASON_HEADER)
         }
+        hidden = _list_hidden(arrival)
+        if arrival.task or message.message_format == CELERY_FORMAT:
+            headers = remove_reprs(headers, kept=[REPR_HEADERS[part] for part in hidden])
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
+        if hidden:
+            metadata["hidden_arguments"] = " ".join(hidden)
         if parameters := get_parameters({"parameters": message.parameters}):
             metadata["parameters"] = parameters
         failure_columns = self.describe_failure(arrival, letter, metadata, worker_view)
@@ -259,7 +266,7 @@ class RowBuilder:
             return load_letter_secrets([letter.id])[letter.id]
         body = message.body[: MAX_PAYLOAD_BYTES + 1]
         text = worker_view or body.decode(errors="replace")
-        if text.startswith(("{", "[")) and not mentions_secret(text + metadata):
+        if text.startswith(("{", "[")) and "argsrepr" not in text + metadata and not mentions_secret(text + metadata):
             return None
         payload = mask_payload(
             body,
@@ -267,7 +274,7 @@ class RowBuilder:
             message_type=self.get_type(message),
             metadata=metadata,
             worker_view=worker_view,
-            parameters=get_parameters({"parameters": message.parameters}),
+            parameters=get_parameters({"parameters": message.parameters}) + HIDDEN + " ".join(_list_hidden(arrival)),
         )
         return Secrets(payload, mask_column(metadata))
 
@@ -311,6 +318,18 @@ class RowBuilder:
             for subject in original.subjects[: limits.subjects]
         )
         return replace(failure, subjects=subjects) if subjects else failure, fingerprint, hashed_texts
+
+
+def _list_hidden(arrival: Arrival) -> list[str]:
+    """Return "args", "kwargs", both or neither: the parts of a task that its sender has hidden from logs."""
+    message, task = arrival.message, arrival.task
+    if task is None:
+        return []
+    # A worker that reports a decoded body has already compared it with the reprs.
+    is_compared = not task.is_checked and message.decoded is not None
+    reprs = REPR_HEADERS.values() if is_compared else find_hiding_reprs(message.headers, task.args, task.kwargs)
+    headers = remove_reprs(message.headers, kept=reprs)
+    return [part for part, name in REPR_HEADERS.items() if headers.get(name) is not None]
 
 
 def _is_periodic(arrival: Arrival) -> bool:

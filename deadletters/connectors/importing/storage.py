@@ -108,7 +108,12 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
     scan.apply_on_arrival(letter_ids)
-    holds.purge_erased(letter_ids)
+    sent_at = {
+        result.dead_letter_id: time
+        for index, result in results.items()
+        if result.outcome is ImportOutcome.CREATED and (time := messages[index].sent_at)
+    }
+    holds.purge_erased(letter_ids, sent_at)
 
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:

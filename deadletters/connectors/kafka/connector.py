@@ -20,6 +20,7 @@ from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.frameworks import get_message_type
 from deadletters.connectors.frameworks.custom import CustomFormat, Reading
+from deadletters.connectors.frameworks.reports import parse_epoch
 from deadletters.connectors.kafka.consumers import ListedConsumer, is_topic_name, parse_topics
 from deadletters.connectors.kafka.headers import (
     Diagnosis,
@@ -186,6 +187,7 @@ class KafkaConnector(BrokerConnector):
             failure=diagnosis.failure or Failure(message=f"A record without an error was found in {topic}."),
             reason=SourceReason.DEAD_LETTER_QUEUE,
             failed_at=_choose_failure_time(record, diagnosis, reader),
+            sent_at=parse_epoch(record.timestamp()[1]),
             attempts=diagnosis.attempts,
             stream=None if key is None else f"{consumer_queue} {key.hex()}",
             imported_from=topic,

@@ -32,7 +32,6 @@ from amqp.exceptions import (
 )
 
 from deadletters.client.messaging.messages import (
-    ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
     ROUTING_HEADER,
     get_own_token,
@@ -48,6 +47,7 @@ from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.frameworks import dramatiq, get_message_type, nservicebus
 from deadletters.connectors.frameworks.custom import CustomFormat, Reading
+from deadletters.connectors.frameworks.reports import parse_epoch
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.rabbitmq.headers import Diagnosis, diagnose, has_retry_loop
 from queues.conf import conf
@@ -465,6 +465,7 @@ class RabbitMQConnector(BrokerConnector):
             failure=diagnosis.failure,
             reason=diagnosis.reason,
             failed_at=diagnosis.failed_at,
+            sent_at=None if diagnosis.failed_at else parse_epoch(properties.get("timestamp")),
             attempts=diagnosis.attempts,
             imported_from=queue,
             warnings=warnings,
@@ -687,8 +688,7 @@ class _Contents(NamedTuple):
 def _read_contents(delivery: _Delivery, properties: Mapping[str, Any], queue: str) -> _Contents:
     """Read a Celery task, a Dramatiq message or any other message that has failed in `queue`."""
     body, headers = delivery.body, delivery.headers
-    if task_id := get_task_id(headers, body, properties):
-        headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
+    task_id = get_task_id(headers, body, properties)
     message_id = properties.get("message_id") or task_id
     # An exchange can route copies of one message to several queues, and each copy can fail.
     identity = f"{queue}/{message_id}" if message_id else None

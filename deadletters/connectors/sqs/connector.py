@@ -12,7 +12,7 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
 
-from deadletters.client.messaging.messages import ARGUMENT_HEADERS, get_own_token, restart_task
+from deadletters.client.messaging.messages import get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
@@ -23,6 +23,7 @@ from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.frameworks import Report, aws
 from deadletters.connectors.frameworks.custom import UNWRAPPED, CustomFormat, Reading
+from deadletters.connectors.frameworks.reports import parse_epoch
 from deadletters.connectors.sqs import envelopes
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
@@ -397,6 +398,7 @@ def _convert(
         failure=failure,
         reason=reason,
         failed_at=report.failed_at,
+        sent_at=parse_epoch(int(system.get("SentTimestamp", 0))),
         attempts=max(attempts, report.attempts),
         stream=f"{destination}/{system.get('MessageGroupId')}" if queue.endswith(".fifo") else None,
         imported_from=queue,
@@ -432,7 +434,7 @@ def _convert_task(
     return replace(
         imported,
         body=body,
-        headers={name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS},
+        headers=headers,
         properties={**imported.properties, **properties, "MessageAttributes": imported.headers},
         token=get_own_token(headers, headers.get("id") or get_task_id(headers, body, properties)),
         # The name of the SQS queue can have a prefix, and has no dots.

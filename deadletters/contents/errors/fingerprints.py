@@ -15,7 +15,7 @@ with their groups, for earlier failures. If a change affects only some errors, a
 import json
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import sha256
 
@@ -45,8 +45,15 @@ MAX_ERROR_NAME_LENGTH = 200
 
 _BROKER_KEYS = ("rabbitmq ", "sqs ")
 """Prefixes of the custom keys that connectors give to messages without an error. They name only a queue."""
-_INTERRUPTION = re.compile(r"(?:SoftTimeLimitExceeded|RecursionError|MemoryError|gevent\.timeout\.Timeout)$")
+_INTERRUPTION = re.compile(
+    r"""(?:[\w.]+\.)? (?: (?:Soft)?TimeLimitExceeded | JobTimeoutException | Worker(?:Shutdown|Terminate) )
+    | greenlet\.GreenletExit | (?:gevent|eventlet)\.timeout\.Timeout | billiard\.exceptions\.Terminated
+    | SystemExit | KeyboardInterrupt | RecursionError | (?:numpy\.[\w.]+Array)?MemoryError""",
+    re.VERBOSE,
+)
 """Matches the exceptions that are raised at whichever line happens to be running."""
+_CANCELLATIONS = ("asyncio.exceptions.CancelledError", "asyncio.CancelledError")
+"""Interruptions too, unless they cause another exception. asyncio implements the timeout of any one call with them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,7 +67,7 @@ class Fingerprint:
         default_pattern: The pattern if there is no error text.
         message: The first line of the message, not masked.
         location: The innermost application frame, or "" if there is none.
-        error_class: The masked, qualified name of the exception in the title, or "". Policies select it.
+        error_class: The masked, qualified name of the exception that ended the task, or "". Policies select it.
         error_code: The masked code of that exception, or "".
     """
 
@@ -93,12 +100,13 @@ def compute_fingerprint(
 
     The value depends on exception types, error codes, application frames and the failing line. It ignores line numbers,
     library frames and installation paths. The message pattern counts only if there is no application frame.
+    An interruption, such as a time limit, can strike anywhere, so only its type and `message_type` count.
 
     Args:
         error_text: The stored message and stack trace. If it is blank, `cause` and `reason` are used instead.
         cause: Why the message was dead-lettered, a `Cause` value.
         reason: A `FailureReason` value.
-        message_type: The task name or message type, which counts only if there is no application frame.
+        message_type: The task name or message type, which counts for an interruption or an error without frames.
         custom_key: The handler's `CUSTOM_KEY` detail, a string or a list. If given, it alone determines the value.
         hide: Hides the payload's secrets in a text. It is called only for a text on which the value depends.
     """
@@ -131,12 +139,16 @@ def compute_fingerprint(
         shown, shown_codes = headline, find_codes(headline, hide)
     code = _choose_code(shown, shown_codes)
     title = _build_title(shown, code, shown_codes, invalid_fields[0]) or _describe_cause(cause, reason)
+    message = shown.message
+    if interruption := _find_interruption(chain):
+        site_parts = value_parts = ["interruption", mask_source(interruption.type), mask_source(message_type)]
+        title, message, location = interruption.type.rpartition(".")[2], interruption.message, ""
     return Fingerprint(
         value=custom_value or _hash("\n".join(value_parts)),
         site=custom_value or _hash("\n".join(site_parts)),
         version=VERSION,
         title=title[:MAX_TITLE_LENGTH],
-        message=shown.message,
+        message=message,
         location=location[:MAX_LOCATION_LENGTH],
         error_class=mask_source(shown.type)[:MAX_ERROR_NAME_LENGTH],
         error_code=mask_source(hide(code)).strip()[:MAX_ERROR_NAME_LENGTH] if code else "",
@@ -163,7 +175,18 @@ def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, list[Parse
     chain = parse_error_text(text)
     if not any(exception.frames for exception in chain) and (masked := mask_text(hide(text))) != text:
         text, chain = masked, parse_error_text(masked)
-    return text, python.remove_retry_wrappers(chain)
+    chain = python.remove_retry_wrappers(chain)
+    for index, exception in enumerate(chain):
+        if index and exception.type in _CANCELLATIONS:  # The frames of the timeout already say which call it limited.
+            return text, [*chain[:index], replace(exception, frames=(), source="")]
+    return text, chain
+
+
+def _find_interruption(chain: Sequence[ParsedException]) -> ParsedException | None:
+    """Return the outermost interruption, whatever it has interrupted and whatever wraps it."""
+    if chain[0].type in _CANCELLATIONS:
+        return chain[0]
+    return next((exception for exception in chain if _INTERRUPTION.fullmatch(exception.type)), None)
 
 
 def _list_site_parts(
@@ -179,8 +202,7 @@ def _list_site_parts(
 
 def _list_line_parts(chain: Sequence[ParsedException], invalid_fields: Sequence[str]) -> list[str]:
     """Return the texts to hash for the failing lines and the invalid fields, which `Fingerprint.site` leaves out."""
-    sources = {exception.source for exception in chain if not _INTERRUPTION.search(exception.type)}
-    statements = {normalize_statement(source) for source in sources if source}
+    statements = {normalize_statement(exception.source) for exception in chain if exception.source}
     fields = {f"field {field}" for field in invalid_fields if field}
     return [*sorted(statements), *sorted(fields)]
 

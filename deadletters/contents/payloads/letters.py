@@ -33,7 +33,7 @@ from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Concat, Greatest, Left, Substr
 from psycopg import errors
 
-from deadletters.common.calls import BUILD_SEPARATOR, MAX_PARAMETERS_LENGTH, UNREGISTERED
+from deadletters.common.calls import BUILD_SEPARATOR, HIDDEN, MAX_PARAMETERS_LENGTH, UNREGISTERED
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.payloads.decoders import describe_decoders
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
@@ -76,8 +76,14 @@ _LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", outp
 _MAY_HAVE_LATER = (
     Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
 )
-LETTER_PARAMETERS = Case(When(_MAY_HAVE_LATER, then=Concat(PARAMETERS, _LATER_PARAMETERS)), default=PARAMETERS)
-"""`PARAMETERS`, the parameter names from workers that refused the letter, and `UNREGISTERED` if that applies."""
+_HIDDEN = Concat(Value(HIDDEN), Left(KT("metadata__hidden_arguments"), 20), output_field=TextField())
+LETTER_PARAMETERS = Concat(
+    PARAMETERS,
+    Case(When(metadata__has_key="hidden_arguments", then=_HIDDEN)),
+    Case(When(_MAY_HAVE_LATER, then=_LATER_PARAMETERS)),
+    output_field=TextField(),
+)
+"""`PARAMETERS`, the parameter names from workers that refused the letter, and `HIDDEN` and `UNREGISTERED`."""
 
 
 @dataclass(frozen=True)

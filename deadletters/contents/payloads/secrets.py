@@ -30,6 +30,7 @@ from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from deadletters.models import DeadLetter
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
+from queues.masking.text import mask_text
 from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent
 
 PAGE_SECONDS = 2
@@ -62,6 +63,20 @@ def load_secrets(letter_id: UUID, *, skip_large: bool = False) -> Secrets:
 def hide_secrets(letter_id: UUID, error: str) -> str:
     """Hide the secrets of one letter in any of its errors."""
     return error and load_secrets(letter_id).hide(error)
+
+
+def hide_in_warnings(letter: DeadLetter, texts: Sequence[str]) -> list[str]:
+    """Mask a letter's warnings, in which its sender can quote the letter's secrets."""
+    if not texts:
+        return []
+    view = getattr(letter, "masked_view", None)
+    secrets = view.secrets if view else load_secrets(letter.pk)
+    return [mask_text(secrets.hide(text)) for text in texts]
+
+
+def get_masked_warnings(letter: DeadLetter) -> list[str]:
+    """Return `DeadLetter.get_warnings` as it can be shown."""
+    return list(dict.fromkeys(hide_in_warnings(letter, letter.get_warnings())))
 
 
 class LazySecrets:

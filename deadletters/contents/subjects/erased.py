@@ -4,11 +4,12 @@ The key is in the settings and never in the database, so a copy of the database 
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from uuid import UUID
 
 from django.conf import settings
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.utils.crypto import salted_hmac
 
 from deadletters.common.failures.failure import Subject
@@ -72,13 +73,22 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
     return result
 
 
-def find_erased_letters(letter_ids: Sequence[UUID]) -> dict[UUID, Erasure]:
-    """Return the letters that an erasure would have deleted, had they been stored then. See `find_erasures`."""
+def find_erased_letters(
+    letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None
+) -> dict[UUID, Erasure]:
+    """Return the letters that an erasure would have deleted, had they been stored then. See `find_erasures`.
+
+    `sent_at` has the time that counts for a letter whose time of failure may only be that of its import.
+    """
     latest = Erasure.objects.order_by("pk").values_list("started_at", flat=True).last()
     if latest is None:
         return {}
-    earlier = DeadLetter.objects.filter(pk__in=letter_ids, dead_lettered_at__lte=latest).values_list("pk", flat=True)
+    sent_before = {pk: time for pk, time in (sent_at or {}).items() if time <= latest}
+    is_earlier = Q(dead_lettered_at__lte=latest) | Q(pk__in=sent_before)
+    earlier = DeadLetter.objects.filter(is_earlier, pk__in=letter_ids).values_list("pk", flat=True)
     findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
+    for pk in sent_before.keys() & findings.keys():
+        findings[pk].failed_at, findings[pk].precedes_erasure = min(sent_before[pk], findings[pk].failed_at), True
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
     erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))

@@ -1,6 +1,7 @@
 """Delete letters, except those that a legal hold covers or may cover. `purge.sql` decides which those are."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from uuid import UUID
 
@@ -37,12 +38,13 @@ def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = Fal
     return dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [letter_ids, unblock_streams]))
 
 
-def purge_erased(letter_ids: Sequence[UUID]) -> None:
-    """Delete the newly imported letters that failed before one of their subjects was erased.
+def purge_erased(letter_ids: Sequence[UUID], sent_at: Mapping[UUID, datetime] | None = None) -> None:
+    """Delete the newly imported letters that failed, or were sent, before one of their subjects was erased.
 
     The caller has called `lock_erasures`. A letter stays if it is held, or if the key of the erasure is missing.
     """
-    erasures = {pk: each for pk, each in erased.find_erased_letters(letter_ids).items() if erased.is_verifiable(each)}
+    matches = erased.find_erased_letters(letter_ids, sent_at)
+    erasures = {pk: each for pk, each in matches.items() if erased.is_verifiable(each)}
     if not erasures:
         return
     occurrences = Occurrence.objects.filter(dead_letter__in=erasures)

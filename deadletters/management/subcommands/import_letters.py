@@ -29,6 +29,7 @@ from deadletters.management.subcommands.base import (
     parse_non_empty,
 )
 from deadletters.management.subcommands.show import format_tree
+from deadletters.models import DeadLetter
 from deadletters.reports.exports.letters import show_letter
 
 DRY_RUN_MESSAGES = 5
@@ -122,11 +123,15 @@ def _run_dry(context: Context, connectors: list[Connector]) -> int:
         return FAILURE
     with transaction.atomic():
         stored = store_or_salvage(connector, messages)
-        letters = [show_letter(dead_letter_id=each.dead_letter_id, user=context.user) for each in stored]
+        kept = DeadLetter.objects.only("pk").in_bulk([each.dead_letter_id for each in stored])
+        letter_ids = [each.dead_letter_id for each in stored if each.dead_letter_id in kept]
+        letters = [show_letter(dead_letter_id=pk, user=context.user) for pk in letter_ids]
         transaction.set_rollback(True)
     for letter in letters:
         fields = {name: letter[name] for name in DRY_RUN_FIELDS}
         context.write_result(fields, "\n".join([*format_tree(fields), ""]))
+    if purged := len(stored) - len(letters):
+        context.write_message(f"{connector.name}: {purged} would be purged on arrival, because a subject was erased.")
     for warning in warnings:
         context.write_message(f"{connector.name}: Warning: {warning}")
     context.write_message(f"{connector.name}: {len(messages)} read. This was a dry run, so nothing was stored.")

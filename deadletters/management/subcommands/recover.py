@@ -15,6 +15,7 @@ from deadletters.base.filters.selection import Letters, Matching, Scope
 from deadletters.base.rights import SourceDenied, explain_refusal
 from deadletters.connectors import destinations
 from deadletters.contents.payloads.patches import Patch
+from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.management.subcommands.base import (
     FAILURE,
     SUCCESS,
@@ -135,7 +136,7 @@ def _edit_before_recovery(context: Context, letter_id: UUID) -> None:
 def _write_notices(context: Context, letter_id: UUID) -> None:
     """Print the warnings and the ETA of a letter that has been sent."""
     letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
-    for notice in [*map(mask_text, letter.get_warnings()), *destinations.get_notices(letter)]:
+    for notice in [*get_masked_warnings(letter), *destinations.get_notices(letter)]:
         context.write_message(f"Warning: {notice}")
     if not context.options.ignore_eta and (eta := get_eta(letter)):
         context.write_message(f"The task is sent at its ETA, {eta.isoformat()}. Pass --ignore-eta to send it now.")

@@ -21,6 +21,7 @@ from deadletters.base.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilt
 from deadletters.common.failures.warnings import WarningCode
 from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.letters import mask_field, mask_letter
+from deadletters.contents.payloads.secrets import get_masked_warnings, hide_in_warnings
 from deadletters.lifecycle.rules import HELD, HOLD_REASONS, WarningClass
 from deadletters.models import DeadLetter, Decision
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
@@ -126,6 +127,12 @@ def _get_untranslated_wait(letter: DeadLetter) -> LetterWait | None:
         return get_wait(letter, now=timezone.now())
 
 
+def _get_warning_details(letter: DeadLetter) -> list[Any]:
+    rows = letter.get_warning_details()
+    texts = hide_in_warnings(letter, [row.text for row in rows])
+    return [row._replace(text=text) for row, text in zip(rows, texts, strict=True)]
+
+
 LETTER_WAIT = Shape(
     "LetterWait",
     code=Choice([decision for decision in Decision if decision is not Decision.INACTIVE], "decision"),
@@ -157,8 +164,8 @@ LETTER = Shape(
     event_id=Id(null=True),
     event_version=Integer(null=True),
     error=Text("contents.error", null=True),
-    warnings=List(Masked(), DeadLetter.get_warnings, help_text="Read these before recovering the letter."),
-    warning_details=List(Nested(LETTER_WARNING), DeadLetter.get_warning_details),
+    warnings=List(Masked(), get_masked_warnings, help_text="Read these before recovering the letter."),
+    warning_details=List(Nested(LETTER_WARNING), _get_warning_details),
     refusal=Masked(help_text="Why the last recovery could not be sent or run, or an empty string."),
     logged_warning=Masked(help_text="The first warning of the last recovery that returned, or an empty string."),
     is_expected=Boolean(lambda letter: bool(letter.is_expected), help_text="The task lists the error in `throws`."),

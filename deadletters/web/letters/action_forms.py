@@ -23,6 +23,7 @@ from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.contents.errors.error_lines import get_error_line
 from deadletters.contents.payloads.letters import mask_field, mask_letter
 from deadletters.contents.payloads.patches import set_arguments
+from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.actions import ACTIONS, Action
 from deadletters.triage.letters.forms import LetterTriageForm
@@ -107,7 +108,7 @@ class SendingForm(LetterActionForm, NoteCheckingForm):
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
-        self.warnings = letter.get_warnings()
+        self.warnings = get_masked_warnings(letter)
         if self.warnings:
             self.initial["digest"] = get_digest([self.initial["digest"], self.warnings])
         self.notes = get_related_notes([letter.pk])

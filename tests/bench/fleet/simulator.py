@@ -147,7 +147,7 @@ class Request:
         number = random.randrange(10**7)
         items = [{"sku": f"item-{number + line}", "quantity": line, "price": "19.90"} for line in range(1, 4)]
         self.args = number, {"id": number // 10, "email": f"user{number}@example.com", "items": items}
-        sent = app.amqp.as_task_v2(self.id, self.name, self.args, argsrepr="", kwargsrepr="")  # Records omit both.
+        sent = app.amqp.as_task_v2(self.id, self.name, self.args)
         self.message = SimpleNamespace(
             body=json.dumps(sent.body).encode(),
             content_type="application/json",

@@ -1,5 +1,7 @@
 """The tasks of the worker in `test_celery.py`. They succeed once the file `fixed` exists in TEST_DIR."""
 
+import json
+import logging
 import os
 import threading
 from contextlib import suppress
@@ -8,6 +10,7 @@ from pathlib import Path
 from celery import shared_task
 from celery.exceptions import Ignore, SoftTimeLimitExceeded
 
+from deadletters.client import report_failure
 from queues import Subject, Terminal, attributed
 
 DIRECTORY = Path(os.environ["TEST_DIR"])
@@ -73,3 +76,37 @@ def forward_headers(task):
     record.apply_async(["forwarded"], **options)
     unpicklable.apply_async(**options)  # Fails with the same body as this task.
     raise Ignore
+
+
+@shared_task(name="sign_in", bind=True)
+def sign_in(task, name, *, answer):
+    if not task.request.retries:
+        raise task.retry(countdown=0)
+    if not is_fixed():
+        raise ValueError(f"{name} did not answer {answer}")
+    record(json.dumps([name, answer, task.request.argsrepr, task.request.kwargsrepr]))
+
+
+def wait_in_helper():
+    threading.Event().wait()
+
+
+@shared_task(name="build_report", soft_time_limit=0.3)
+def build_report(place):
+    if place == "task":
+        threading.Event().wait()
+    if place == "library":
+        json.loads("{}", object_hook=lambda _: wait_in_helper())
+    try:
+        if place == "handler":
+            raise KeyError(place)
+        wait_in_helper()
+    except KeyError:
+        wait_in_helper()
+    except SoftTimeLimitExceeded as error:
+        if place == "wrapped":
+            raise ConnectionError("Connection aborted") from error
+        if place != "logged":
+            raise
+        logging.getLogger(__name__).exception("Out of time")
+        report_failure()

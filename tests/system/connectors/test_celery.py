@@ -24,7 +24,8 @@ from deadletters.client.messaging.brokers import describe_broker
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
-from deadletters.models import DeadLetter, Occurrence, RecoveryStatus, SourceWorker
+from deadletters.models import DeadLetter, FailureGroup, Occurrence, RecoveryStatus, SourceWorker
+from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters import services
 from queues.conf import conf as queues_conf
 from queues.core.outcomes import FailureReason
@@ -205,6 +206,53 @@ def test_unknown_task_of_protocol_1_keeps_its_letter_when_it_fails_again(worker,
     letter = worker.recover(task_id, lea)
 
     assert (letter.message_type, letter.occurrence_count) == ("unregistered", 2)
+
+
+@pytest.mark.slow
+def test_a_time_limit_makes_one_group_wherever_it_interrupts_a_task(worker):
+    places = ["task", "helper", "library", "handler", "wrapped", "logged"]
+    for place in places:
+        worker.send("build_report", place)
+    worker.send("soft_limit")
+    eventually(lambda: DeadLetter.objects.count() == len(places) + 1, "the failures are imported")
+
+    update_groups()
+
+    assert sorted(FailureGroup.objects.values_list("title", "letters")) == [
+        ("SoftTimeLimitExceeded", 1),
+        ("SoftTimeLimitExceeded", len(places)),
+    ]
+
+
+@pytest.mark.slow
+def test_hidden_arguments_stay_hidden_through_retries_and_recoveries(worker, lea, client):
+    name, answer = uuid4().hex, uuid4().hex
+    task_id = worker.send("sign_in", name, kwargs={"answer": answer}, argsrepr="(hidden,)", kwargsrepr="{...}")
+    eventually(DeadLetter.objects.exists, "the failure is imported")
+    client.force_login(lea)
+
+    for _ in range(2):
+        page = client.get(get_url("letter_detail", DeadLetter.objects.get())).text
+        assert name not in page
+        assert answer not in page
+        assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.PENDING
+    worker.fix()
+
+    assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.RECOVERED
+    assert worker.get_records() == {json.dumps([name, answer, "(hidden,)", "{...}"])}
+
+
+@pytest.mark.slow
+def test_arguments_that_nobody_has_hidden_stay_visible_through_retries_and_recoveries(worker, lea, client):
+    name = uuid4().hex
+    task_id = worker.send("sign_in", name, kwargs={"answer": datetime.now(UTC)})
+    eventually(DeadLetter.objects.exists, "the failure is imported")
+    client.force_login(lea)
+
+    letter = worker.recover(task_id, lea)
+
+    assert name in client.get(get_url("letter_detail", letter)).text
+    assert "hidden_arguments" not in json.loads(letter.metadata)
 
 
 class CreatesFile:

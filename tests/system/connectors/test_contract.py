@@ -5,6 +5,7 @@ To add a connector, implement `tests.support.connector_sources.Source`, add a fi
 
 import json
 import os
+import time
 
 import pytest
 from django.core.exceptions import ValidationError
@@ -14,6 +15,7 @@ from django.db.models.functions import Now
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
+from deadletters.erasure.services import erase_subject
 from deadletters.models import ConnectorState, DeadLetter, Occurrence, RecoveryStatus
 from deadletters.triage.letters import services
 from queues.models import OutboxMessage
@@ -146,6 +148,33 @@ def test_compressed_msgpack_task_is_decoded(source, settings):
     source.add_failed_task({"id": 42}, serializer="msgpack", compression="gzip")
 
     assert [letter.subjects.get().id for letter in import_from_source()] == ["42"]
+
+
+@pytest.mark.parametrize("source", BROKERS, indirect=True)
+@pytest.mark.parametrize(("argsrepr", "is_shown"), [(None, True), ("(...)", False)])
+def test_arguments_are_masked_if_the_sender_has_hidden_them(source, lea, client, argsrepr, is_shown):
+    argument = os.urandom(8).hex()
+    source.add_failed_task(argument, argsrepr=argsrepr)
+    import_from_source()
+    recover_all(lea)
+    drain("wh_outbox")
+    source.fail_redelivered()
+    (letter,) = import_from_source()
+    client.force_login(lea)
+
+    assert (argument in client.get(letter.get_absolute_url()).text) is is_shown
+
+
+@pytest.mark.parametrize("source", BROKERS, indirect=True)
+def test_task_that_failed_before_its_subject_was_erased_is_purged_on_arrival(source, settings, admin_user):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "SUBJECT_RULES": [{"subject": "customer", "id": "args[0]"}]}
+    source.add_failed_task("ann")
+    source.add_failed_task("bob")
+    next_second = int(time.time()) + 1  # RabbitMQ records whole seconds.
+    eventually(lambda: time.time() > next_second, "the second has passed")
+    erase_subject(user=admin_user, subject_type="customer", subject_id="ann", reason="request")
+
+    assert [letter.subjects.get().id for letter in import_from_source()] == ["bob"]
 
 
 @pytest.mark.parametrize("source", BROKERS, indirect=True)

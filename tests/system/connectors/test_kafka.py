@@ -329,6 +329,19 @@ def test_reading_a_partition_again_does_not_bring_back_an_erased_subject(source,
     assert [letter.subjects.get().id for letter in import_from_source()] == ["kept"]
 
 
+def test_connect_record_is_purged_only_if_it_was_written_before_the_erasure(source, settings, admin_user):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "SUBJECT_RULES": [{"subject": "order", "id": "properties.key"}]}
+    headers = [("__connect.errors.topic", source.topic)]
+    source.write(b'"before"', b"erased", headers, partition=0)
+    source.write(b'"other"', b"kept", headers, partition=0)
+    erase_subject(user=admin_user, subject_type="order", subject_id="erased", reason="request")
+    source.write(b'"after"', b"erased", headers, partition=0)
+
+    dry_run = shell.run("import", "source", "--dry-run", "--json")
+    assert [json.loads(line)["payload"] for line in dry_run.out.splitlines()] == ["other", "after"]
+    assert {bytes(letter.envelope_raw) for letter in import_from_source()} == {b'"other"', b'"after"'}
+
+
 def test_failed_recovery_that_a_restored_database_does_not_know_warns_of_its_copy(source, lea):
     source.fail(b"{}", b"k")
     recover_and_drain(import_from_source()[0], lea)

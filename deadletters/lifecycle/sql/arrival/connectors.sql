@@ -42,11 +42,13 @@ $$;
 -- Returns {"parameters": ...} for a letter that has another report, or {} if the names of its arguments are unknown.
 --
 -- The first names stay, because those of a later build may not fit the body, and would then unmask it. A report of
--- another type is that of a task's replacement.
+-- another type is that of a task's replacement. The result also has the hidden_arguments of both reports.
 CREATE FUNCTION deadletters_merge_parameters(p_old jsonb, p_new jsonb, p_is_same_type boolean) RETURNS jsonb
 LANGUAGE sql STABLE AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
-               'parameters', coalesce(p_old -> 'parameters', CASE WHEN p_is_same_type THEN p_new -> 'parameters' END)))
+               'parameters', coalesce(p_old -> 'parameters', CASE WHEN p_is_same_type THEN p_new -> 'parameters' END),
+               'hidden_arguments', CASE WHEN p_old -> 'hidden_arguments' <> p_new -> 'hidden_arguments' THEN '"args kwargs"'
+                                        ELSE coalesce(p_old -> 'hidden_arguments', p_new -> 'hidden_arguments') END))
 $$;
 
 -- Returns p_metadata with the header that makes recoveries skip the task's workflow, if p_other has it.
@@ -268,6 +270,7 @@ BEGIN
            row_version = l.row_version + (deadletters_merge_warnings(l.warnings, r.warnings, p_now)
                                               IS DISTINCT FROM deadletters_merge_warnings(l.warnings, NULL, p_now)
                                           OR (r.metadata ? 'parameters' AND NOT l.metadata ? 'parameters')
+                                          OR (r.metadata ? 'hidden_arguments' AND NOT l.metadata ? 'hidden_arguments')
                                           OR r.source_reason IS NOT DISTINCT FROM 'unregistered_task'
                                           OR deadletters_set_decoded(l.envelope, r.decoded) <> l.envelope)::integer
       FROM jsonb_to_recordset(p_reports) AS r(

@@ -21,6 +21,7 @@ from deadletters.base.wakeups import wake_scheduler
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
 from deadletters.connectors.refusals import release_rerouted
+from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.lifecycle import transitions
 from deadletters.lifecycle.policies.apply import cancel_unwanted_recoveries
 from deadletters.lifecycle.policies.decisions import apply_policies
@@ -39,7 +40,6 @@ from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.reopening import mark_done_before
 from deadletters.triage.letters.services.changes import ChangeSet
 from queues.db import fetch_all
-from queues.masking.text import mask_text
 from queues.models import Source
 from queues.workers import wakeups
 
@@ -156,7 +156,7 @@ def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLet
 
 def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tuple[RecoverResult, list[str]]:
     """Try to recover a letter whose status allows it. Return the result and the letter's masked warnings."""
-    warnings = [] if letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
+    warnings = [] if letter.unrecoverable_reason else get_masked_warnings(letter)
     if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
         return RecoverResult.HAS_WARNINGS, warnings
     if transitions.is_call_in_run(letter.pk):
@@ -263,7 +263,7 @@ def change_letter(
         values |= each.get_values()
     if find_refused_retries([letter], values):
         message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
-        text = " ".join([message, *map(mask_text, letter.get_warnings())])
+        text = " ".join([message, *get_masked_warnings(letter)])
         raise ValidationError({"action": ValidationError(text, code="has_warnings")})
     return save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
 

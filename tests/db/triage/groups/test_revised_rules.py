@@ -2,9 +2,11 @@
 
 from contextlib import contextmanager
 from datetime import timedelta
+from importlib import import_module
 from uuid import uuid4
 
 import pytest
+from django.db import connection
 from django.utils import timezone
 
 from deadletters.alerts.services import check_rules
@@ -133,3 +135,24 @@ def test_held_group_is_not_replaced_by_one_that_has_been_released(fail, operator
 
     assert get_letter_group(moved) == get_letter_group(locked) == successor
     assert FailureGroup.objects.get(pk=held.pk).is_held
+
+
+def test_upgrade_joins_the_groups_of_one_interruption_and_keeps_a_hold(operator):
+    worker, error = RemoteWorker(), "billiard.exceptions.SoftTimeLimitExceeded"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(fingerprints, "_find_interruption", lambda _chain: None)
+        letters = [worker.fail(id=name, error=format_error(name, error=error)) for name in ("load", "render")]
+        other = worker.fail(id="other", error=format_error("load"))
+        refingerprint.update_groups()
+    hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
+    change_group(group_id=get_letter_group(letters[1]).pk, user=operator, changes=hold)
+
+    with connection.cursor() as cursor:
+        cursor.execute(import_module("deadletters.migrations.0059_interruptions").MARK_REVISED)
+    assert refingerprint.select_revised().count() == 2
+    refingerprint.update_groups()
+
+    assert get_letter_group(letters[0]) == get_letter_group(letters[1])
+    assert get_letter_group(letters[0]).is_held
+    assert not get_letter_group(other).is_held
+    assert FailureGroup.objects.count() == 2

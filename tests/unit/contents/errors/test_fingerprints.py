@@ -77,6 +77,54 @@ def test_recursion_depth_is_ignored(one: int, other: int) -> None:
     )
 
 
+@pytest.mark.parametrize(
+    "error",
+    [
+        "billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()",
+        "TimeLimitExceeded: The handler did not finish",
+        "gevent.timeout.Timeout: 5 seconds",
+        "eventlet.timeout.Timeout: 5 seconds",
+        "celery.exceptions.WorkerShutdown",
+        "SystemExit: -241",
+        "KeyboardInterrupt",
+        "MemoryError",
+        "RecursionError: maximum recursion depth exceeded",
+    ],
+)
+def test_an_interruption_has_one_fingerprint_and_title_wherever_it_strikes(error: str) -> None:
+    elsewhere = "/a/shop/tax.py:add"
+    texts = [
+        format_error(error, HANDLER_FRAME),
+        format_error(error, HANDLER_FRAME, elsewhere, LIBRARY_FRAME),
+        format_error(error, LIBRARY_FRAME),
+        format_error(error, HANDLER_FRAME, causes=(format_exception("KeyError: 1", elsewhere),)),
+        format_error("OSError [5]: aborted", HANDLER_FRAME, causes=(format_exception(error, elsewhere),)),
+    ]
+
+    assert len({(each.value, each.title) for each in map(get_fingerprint, texts)}) == 1
+
+
+def test_a_cancelled_task_has_one_fingerprint() -> None:
+    error = "asyncio.exceptions.CancelledError"
+
+    assert get_hash(format_error(error, HANDLER_FRAME)) == get_hash(format_error(error, "/a/shop/tax.py:add"))
+
+
+def test_an_asyncio_timeout_is_grouped_by_the_call_that_it_limits() -> None:
+    def get_value(caller: str, cancelled: str) -> str:
+        cause = format_exception("asyncio.exceptions.CancelledError", f"/a/shop/io.py:{cancelled}")
+        return get_hash(format_error("TimeoutError", f"/a/shop/orders.py:{caller}", causes=(cause,)))
+
+    assert get_value("pay", "connect") == get_value("pay", "read")
+    assert get_value("pay", "read") != get_value("mail", "read")
+
+
+def test_the_memory_error_of_a_server_is_no_interruption() -> None:
+    error = "redis.exceptions.OutOfMemoryError: maxmemory"
+
+    assert get_hash(format_error(error, HANDLER_FRAME)) != get_hash(format_error(error, "/a/shop/tax.py:add"))
+
+
 def test_truncated_recursion_matches_short_recursion() -> None:
     endless = format_error("RecursionError: too deep", *[f"/a/shop/tree.py:{name}" for name in "ab" * 500])
     cut = endless.replace("    call(0)", "  … (cut, 1,000 frames)\n  [Previous line repeated 900 more times]", 1)

@@ -1,0 +1,134 @@
+"""Tell whether the `argsrepr` or `kwargsrepr` header of a Celery task hides its arguments.
+
+Celery always writes both headers, and nothing says whether the sender has replaced them. Serializing changes types, so
+the text cannot be made again and compared. Instead, a header hides the arguments if it leaves out one of their values,
+other than by the default limits of Celery's `saferepr`.
+"""
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+REPR_HEADERS = {"args": "argsrepr", "kwargs": "kwargsrepr"}
+
+_MAX_LENGTH = 20_000
+_MAX_DEPTH = 50
+_SHOWN_LEVELS = 3
+_SHOWN_LENGTH = 900
+"""Celery stops at 1,024 characters, which may be in the middle of a value."""
+_BRACKET = re.compile(r"[(\[{]")
+_CUT_END = re.compile(r"\.\.\.[^\w]{0,40}\Z")
+_ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d(?:T[\d:.+Z-]{8,24})?")
+
+
+def find_hiding_reprs(headers: Mapping[str, Any], args: Any, kwargs: Any) -> dict[str, Any]:
+    """Return those of the two headers that hide arguments. A missing header, or unknown arguments, hide nothing."""
+    return {
+        name: headers[name]
+        for name, values in zip(REPR_HEADERS.values(), (args, kwargs), strict=True)
+        if values and headers.get(name) is not None and _Reader(headers[name]).omits(values)
+    }
+
+
+class _Reader:
+    """Finds values in a header, in order.
+
+    Attributes:
+        position: The end of the last value that was found.
+        is_in_object: That value is an object, whose repr may continue for any length.
+    """
+
+    def __init__(self, header: Any) -> None:
+        text = header.decode(errors="replace") if isinstance(header, bytes) else str(header)
+        self.text = text[:_MAX_LENGTH]
+        self.is_cut = len(text) > _MAX_LENGTH or (len(text) > _SHOWN_LENGTH and bool(_CUT_END.search(text[-50:])))
+        self.position = 0
+        self.is_in_object = False
+
+    def omits(self, values: Any) -> bool:
+        if self.find(values, level=0):
+            return False
+        return not (self.is_cut and (self.position >= _SHOWN_LENGTH or self.is_in_object))
+
+    def find(self, value: Any, level: int) -> bool:
+        match value:
+            case str():
+                return self.find_string(value)
+            case None | bool() | int() | float():
+                return self.find_any(str(value), json.dumps(value))
+            case {"__type__": str(kind), "__value__": inner}:  # kombu's JSON
+                return self.find_object(_get_typed_text(kind, inner))
+            case dict() | list() | tuple():
+                return self.find_members(value, level)
+            case bytes():
+                return self.find_object("b'")
+            case set() | frozenset():
+                return self.find_object("")
+        return self.find_object(type(value).__name__)
+
+    def find_members(self, value: dict[Any, Any] | list[Any] | tuple[Any, ...], level: int) -> bool:
+        if level > _MAX_DEPTH or not (bracket := _BRACKET.search(self.text, self.position)):
+            return False
+        self.position = bracket.end()
+        if level >= _SHOWN_LEVELS and (self.is_in_object or self.text.startswith("...", self.position)):
+            return True
+        if not isinstance(value, dict):
+            return all(self.find(item, level + 1) for item in value)
+        # JSON has turned every key into a string.
+        return all(
+            (self.find_key(key) if isinstance(key, str) else self.find(key, 0)) and self.find(item, level + 1)
+            for key, item in value.items()
+        )
+
+    def find_key(self, key: str) -> bool:
+        return (key.lstrip("-").isdigit() and self.find_any(key)) or self.find_string(key)
+
+    def find_string(self, value: str) -> bool:
+        value = value[:_MAX_LENGTH]
+        escaped = value.replace("'", "\\'")
+        if self.find_cut_string(escaped) or self.find_any(f"'{escaped}'"):
+            return True
+        if self.find_any(repr(value), json.dumps(value), json.dumps(value, ensure_ascii=False)):  # Other clients
+            return True
+        return bool(_ISO_DATE.fullmatch(value)) and self.find_object(f"({value[:4]}, ")  # Before kombu 5.3
+
+    def find_cut_string(self, escaped: str) -> bool:
+        """Find a string that Celery has cut at its limit, or at the last space before that."""
+        start = self.text.find(f"'{escaped[:8].partition(' ')[0]}", self.position) + 1
+        if not start or start + len(escaped) < _SHOWN_LENGTH or (end := self.text.find("...'", start)) < 0:
+            return False
+        shown = self.text[start:end]
+        if not escaped.startswith(shown if end >= _SHOWN_LENGTH else f"{shown} "):
+            return False
+        self.position, self.is_in_object = end + len("...'"), False
+        return True
+
+    def find_object(self, text: str) -> bool:
+        if not self.find_any(text):
+            return False
+        self.is_in_object = True
+        return True
+
+    def find_any(self, *texts: str) -> bool:
+        ends = [start + len(text) for text in texts if (start := self.text.find(text, self.position)) >= 0]
+        if ends:
+            self.position, self.is_in_object = min(ends), False
+        return bool(ends)
+
+
+def _get_typed_text(kind: str, value: Any) -> str:
+    """Return a part of the repr of an object that kombu has encoded, or "" if none is known."""
+    match kind, value:
+        case "uuid", {"hex": str(digits)}:
+            with suppress(ValueError):
+                return str(UUID(digits))
+        case "decimal", str():
+            return str(value)
+        case "date" | "datetime", str():
+            return f"({value[:4].lstrip('0')}, "
+        case "bytes" | "base64", _:
+            return "b'"
+    return ""
