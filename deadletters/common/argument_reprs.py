@@ -20,6 +20,8 @@ _SHOWN_LEVELS = 3
 _SHOWN_LENGTH = 900
 """Celery stops at 1,024 characters, which may be in the middle of a value."""
 _BRACKET = re.compile(r"[(\[{]")
+_REST_OF_CALL = re.compile(r"(?:[\w.]{0,12}\()?[\w.,'=+ -]{0,100}\)")
+"""The end of a repr such as `datetime.date(2026, 1, 2)`, whose digits and brackets are not those of the next value."""
 _CUT_END = re.compile(r"\.\.\.[^\w]{0,40}\Z")
 _ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d(?:T[\d:.+Z-]{8,24})?")
 
@@ -59,12 +61,14 @@ class _Reader:
                 return self.find_string(value)
             case None | bool() | int() | float():
                 return self.find_any(str(value), json.dumps(value))
+            case {"__type__": "bytes", "__value__": str(text)}:
+                return self.find_bytes(text)
             case {"__type__": str(kind), "__value__": inner}:  # kombu's JSON
                 return self.find_object(_get_typed_text(kind, inner))
             case dict() | list() | tuple():
                 return self.find_members(value, level)
             case bytes():
-                return self.find_object("b'")
+                return self.find_bytes(value[:_MAX_LENGTH].decode(errors="replace"))
             case set() | frozenset():
                 return self.find_object("")
         return self.find_object(type(value).__name__)
@@ -106,10 +110,18 @@ class _Reader:
         self.position, self.is_in_object = end + len("...'"), False
         return True
 
+    def find_bytes(self, text: str) -> bool:
+        start = self.text.find("b'", self.position)
+        if start >= 0 and self.text.startswith(f"b'{text}'", start):
+            return self.find_any(f"b'{text}'")
+        return self.find_object("b'")  # Celery has cut them, or written them in hexadecimal.
+
     def find_object(self, text: str) -> bool:
         if not self.find_any(text):
             return False
         self.is_in_object = True
+        if text not in ("", "b'") and (rest := _REST_OF_CALL.match(self.text, self.position)):
+            self.position = rest.end()
         return True
 
     def find_any(self, *texts: str) -> bool:
@@ -129,6 +141,8 @@ def _get_typed_text(kind: str, value: Any) -> str:
             return str(value)
         case "date" | "datetime", str():
             return f"({value[:4].lstrip('0')}, "
-        case "bytes" | "base64", _:
+        case "time", _:
+            return "time("
+        case "base64", _:
             return "b'"
     return ""
