@@ -7,6 +7,7 @@ from typing import Any
 from deadletters.common.introspect import qualified_name, safe_getattr, safe_isinstance
 
 MAX_NODES = 10_000
+SOFT_TIME_LIMIT = "billiard.exceptions.SoftTimeLimitExceeded"
 
 RETRY_WRAPPER = re.compile(
     r"celery\.exceptions\.(?:Retry|Reject)"
@@ -25,6 +26,7 @@ def walk(exc: BaseException) -> Iterator[BaseException]:
     """Yield `exc` and every exception chained to it, depth first, each once and at most MAX_NODES in total.
 
     As in a traceback, `__context__` is followed only if there is no cause and it was not suppressed with `from None`.
+    A soft time limit is never left out, because any `except Exception` can catch it and raise an unrelated error.
     """
     seen: set[int] = set()
     stack = [exc]
@@ -41,11 +43,10 @@ def _get_linked(node: BaseException) -> list[BaseException]:
     members = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
     wrapped = node.wrapped if safe_isinstance(node, WrapperError) else _get_last_attempt_error(node)
     cause = safe_getattr(node, "__cause__")
-    context = (
-        None
-        if cause is not None or safe_getattr(node, "__suppress_context__") is True
-        else safe_getattr(node, "__context__")
-    )
+    context = safe_getattr(node, "__context__")
+    is_suppressed = cause is not None or safe_getattr(node, "__suppress_context__") is True
+    if is_suppressed and qualified_name(type(context)) != SOFT_TIME_LIMIT:
+        context = None
     linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), wrapped, cause, context]
     return [exc for exc in linked if safe_isinstance(exc, BaseException)]  # A subclass can override these attributes.
 

@@ -17,6 +17,7 @@ from uuid import UUID
 from deadletters.client.messaging.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
+from deadletters.common.failures.chain import SOFT_TIME_LIMIT
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, TIME_LIMIT_REASONS, SourceReason
 from deadletters.common.failures.warnings import (
@@ -57,7 +58,6 @@ _FAILURE_FIELDS = {
     "worker": str,
     "is_rejected": bool,
 }
-_SOFT_LIMIT_ERROR = "billiard.exceptions.SoftTimeLimitExceeded"
 _TYPE_NAMES = {str: "a string", dict: "an object", list: "an array", int: "an integer", bool: "true or false"}
 _REASONS = frozenset(FailureReason)
 
@@ -217,7 +217,7 @@ def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
     if values.get("source_reason") in DEATH_REASONS:
         return WORKER_DIED_WARNING
     # If the limit has caused another error, clients of version 0.3.0 report it only in the traceback.
-    if values.get("source_reason") in TIME_LIMIT_REASONS or _SOFT_LIMIT_ERROR in values.get("error", ""):
+    if values.get("source_reason") in TIME_LIMIT_REASONS or SOFT_TIME_LIMIT in values.get("error", ""):
         return TIME_LIMIT_WARNING
     return None
 

@@ -106,6 +106,8 @@ def build_report(place):
     except SoftTimeLimitExceeded as error:
         if place == "wrapped":
             raise ConnectionError("Connection aborted") from error
+        if place == "replaced":
+            raise LookupError("No such report") from None
         if place != "logged":
             raise
         logging.getLogger(__name__).exception("Out of time")

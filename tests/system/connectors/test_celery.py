@@ -210,7 +210,7 @@ def test_unknown_task_of_protocol_1_keeps_its_letter_when_it_fails_again(worker,
 
 @pytest.mark.slow
 def test_a_time_limit_makes_one_group_wherever_it_interrupts_a_task(worker):
-    places = ["task", "helper", "library", "handler", "wrapped", "logged"]
+    places = ["task", "helper", "library", "handler", "wrapped", "replaced", "logged"]
     for place in places:
         worker.send("build_report", place)
     worker.send("soft_limit")

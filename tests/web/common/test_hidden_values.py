@@ -91,6 +91,21 @@ def test_only_the_part_that_was_hidden_is_masked(admin_client):
     assert CODE not in page
 
 
+def test_the_decoded_view_of_a_pickle_is_masked_if_its_worker_has_kept_the_repr(admin_client):
+    letter = RemoteWorker().fail(
+        message_format="celery",
+        headers={"task": "billing.charge", "id": "task-1", "argsrepr": "(hidden)"},
+        properties={"content_type": "application/x-python-serialize"},
+        body="not JSON",
+        decoded=[[VALUE], {"code": CODE}, {}],
+    )
+
+    page = admin_client.get(get_url("letter_detail", letter)).text
+
+    assert VALUE not in page
+    assert CODE in page
+
+
 def test_a_hidden_argument_does_not_change_the_fingerprint():
     letters = [
         fail(RemoteWorker(value.lower()), [value], reprs={"argsrepr": "x"}, error=f"ValueError: No user {value}")
