@@ -68,6 +68,9 @@ RUN_PREVIEW = Shape(
     "RunPreview",
     risks=List(Nested(_RISK)),
     call_choices=List(Nested(_CALL_CHOICE), help_text="Examples of the calls in which an argument would move."),
+    order=Text(
+        lambda preview: preview.order.describe() if preview.order else "", help_text="Whether the order is kept."
+    ),
     unsendable=Nested(Shape("Unsendable", held=Integer(), changed=Integer(), in_flight=Integer()), null=True),
     scan_limit=Integer(null=True, help_text="Set if only this many letters were checked."),
 )

@@ -354,6 +354,8 @@ class Connector:
         supports_edits: Whether `redeliver` can send an edited body, or to another destination.
         supports_dry_run: Whether `peek` leaves every message in the source.
         uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
+        keeps_order: Whether a destination delivers all messages in the order in which they were sent, and not only
+            those of a stream.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
@@ -368,6 +370,7 @@ class Connector:
     supports_edits: ClassVar[bool] = True
     supports_dry_run: ClassVar[bool] = False
     uses_default_exchange: ClassVar[bool] = False
+    keeps_order: ClassVar[bool] = False
     carries_tokens: ClassVar[bool] = True
     sends_receipts: bool = False
 

@@ -19,7 +19,7 @@ from deadletters.audit.log import Actor
 from deadletters.base.exceptions import field_error
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.common import typed_json
-from deadletters.common.failures.warnings import WarningCode
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors.base import Connector, ConnectorError, Route
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.celery.task_queues import find_consumed
@@ -46,7 +46,13 @@ UNNAMED_NOTICE = gettext_noop(
     "The names of some arguments were not recorded when the task failed. These arguments are not masked by name, and "
     "no worker can check them. Make sure that the task still takes them in the same order."
 )
+REROUTED_WARNING = LetterWarning(
+    WarningCode.MAY_NOT_RETURN,
+    "Its destination has changed since the import. If it fails there, it may not return.",
+)
 
+_REROUTED = "rerouted"
+"""The `delivery` of a stored `REROUTED_WARNING`."""
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
 
 
@@ -71,6 +77,33 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     letter.warnings = _update_route_warnings(warnings, route) or None
     letter.origin = letter.origin | {"route": route.as_json()}
     letter.destination = Route(**letter.origin["route"]).destination
+    _update_rerouted_warning(letter)
+
+
+def _update_rerouted_warning(letter: DeadLetter) -> None:
+    """Warn while a broker's letter has another destination than the one whose way back its import has checked."""
+    connector = get_connectors().get(letter.source_table)
+    if letter.origin is None or not isinstance(connector, BrokerConnector):
+        return
+    warnings = letter.warnings or []
+    if letter.destination in (None, Route.load(letter.origin.get("route"), letter.destination).imported):
+        letter.warnings = [each for each in warnings if each.get("delivery") != _REROUTED] or None
+    elif all(each["code"] != WarningCode.MAY_NOT_RETURN for each in warnings):
+        facts = {"delivery": _REROUTED, "since": timezone.now().isoformat(), "has_receipts": connector.sends_receipts}
+        letter.warnings = [*warnings, REROUTED_WARNING._asdict() | facts]
+
+
+def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
+    """Update the warnings of locked letters that a run has just sent to its own destination."""
+    rerouted = list(letters.filter(source_table__in=list_brokers()).only(*COLUMNS, "source_table"))
+    for letter in rerouted:
+        _update_rerouted_warning(letter)
+    save_warnings(rerouted)
+
+
+def list_brokers() -> list[str]:
+    """Return the sources that import dead-letter queues."""
+    return [name for name, connector in get_connectors().items() if isinstance(connector, BrokerConnector)]
 
 
 def _update_route_warnings(warnings: list[dict[str, Any]], route: Route) -> list[dict[str, Any]]:

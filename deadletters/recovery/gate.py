@@ -20,6 +20,7 @@ from deadletters.audit.log import Actor, record, record_many
 from deadletters.base.wakeups import wake_dispatcher, wake_dispatcher_after
 from deadletters.common.failures.warnings import WarningCode
 from deadletters.conf import conf
+from deadletters.connectors import destinations
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.lifecycle.policies.decisions import LetterDecision, apply_policies, decide
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_WAIT, OPEN
@@ -82,11 +83,11 @@ def find_unconfirmed_sources(run: RecoveryRun) -> list[str]:
 
 def explain_refusal(run: RecoveryRun) -> str:
     """Return why a prepared run cannot wait for an error to clear, translated, or "" if it can."""
-    may_not_return = DeadLetter.objects.filter(
-        pk=OuterRef("dead_letter_id"),
-        source_table__in=(sources := find_unconfirmed_sources(run)),
-        warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}],
-    )
+    sources = find_unconfirmed_sources(run)
+    has_no_way_back = Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
+    if run.destination:
+        has_no_way_back |= Q(source_table__in=destinations.list_brokers()) & ~Q(destination=run.destination)
+    may_not_return = DeadLetter.objects.filter(has_no_way_back, pk=OuterRef("dead_letter_id"), source_table__in=sources)
     if sources and run.items.filter(Exists(may_not_return), state=ItemState.WAITING).exists():
         return _("Cannot wait for the error to clear, because neither a success nor a failure would be reported.")
     return ""
@@ -375,7 +376,12 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     if not run.is_by_policy and plan.duplicates != Duplicates.CONCURRENT and store.skip_unconfirmed_calls(run):
         return True
     items = _select_candidates(run, plan, now)
-    candidates = list(items.order_by("-sends_left", RANDOM_ORDER).values_list("pk", flat=True)[:MAX_CANDIDATES])
+    # If the error has already cleared, the oldest letter keeps the run in order. After that, bad letters are often
+    # adjacent, and must not keep the gate closed.
+    items = (
+        items.order_by("-sends_left", RANDOM_ORDER) if run.canary_count else items.order_by("-is_canary", "position")
+    )
+    candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
     if not candidates:
         return _handle_no_canary(run, plan, now)
 

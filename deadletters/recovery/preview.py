@@ -15,7 +15,7 @@ from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE, UNNAMED
 from deadletters.models import ItemState, Note, RecoveryRun, RunState
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
-from deadletters.recovery.queries.preview import AgeSummary, ErrorCount, IdenticalCalls, TypeCount, Unsendable
+from deadletters.recovery.queries.preview import AgeSummary, ErrorCount, IdenticalCalls, Order, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
 from deadletters.triage.letters.queries.detail import get_call_choices, get_letter
 from deadletters.triage.letters.queries.notes import get_related_notes
@@ -139,7 +139,7 @@ class Preview:
     breakdowns: Sequence[Breakdown] | None
     errors: Sequence[ErrorCount] | None
     ages: AgeSummary | None
-    stream_count: int | None
+    order: Order | None
     identical_calls: IdenticalCalls | None
     unsendable: Unsendable | None
     risks: Sequence[Risk]
@@ -153,7 +153,7 @@ class Preview:
 
     @property
     def is_incomplete(self) -> bool:
-        sections = (self.breakdowns, self.errors, self.ages, self.stream_count, self.identical_calls, self.unsendable)
+        sections = (self.breakdowns, self.errors, self.ages, self.order, self.identical_calls, self.unsendable)
         return None in sections
 
     @property
@@ -172,7 +172,7 @@ def build_preview(run_id: UUID) -> Preview:
         breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
         errors=errors,
         ages=_load(queries.summarize_ages, run_id, now),
-        stream_count=_load(queries.count_streams, run_id),
+        order=_load(queries.summarize_order, run_id),
         identical_calls=_load(queries.count_identical_calls, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
         risks=run_risks,

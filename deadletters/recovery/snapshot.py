@@ -35,9 +35,9 @@ _INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
            l.queue_position, l.source_table, l.call_id,
-           -- An imported letter has no queue position, and failing again must not move it to the end of its stream.
-           CASE WHEN l.origin IS NOT NULL AND l.stream_id IS NOT NULL THEN l.first_dead_lettered_at
-                ELSE l.dead_lettered_at END AS dead_lettered_at,
+           -- An imported letter has no queue position, and failing again must not move it behind later ones.
+           -- Among letters of the same time, the ids are in the order of the import.
+           CASE WHEN l.origin IS NOT NULL THEN l.first_dead_lettered_at ELSE l.dead_lettered_at END AS dead_lettered_at,
            deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, now()) AS eta,
            CASE WHEN l.source_table <> ALL (%s::text[]) THEN 'not_permitted'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERING} THEN 'recovering'

@@ -15,7 +15,12 @@ from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun,
 from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Duplicates, Plan
-from deadletters.recovery.queries.preview import SIGNATURE_SQL
+from deadletters.recovery.queries.preview import (
+    KEEPS_ORDER_SQL,
+    MAY_NOT_RETURN_SQL,
+    SIGNATURE_SQL,
+    list_ordered_sources,
+)
 from queues.db import execute, fetch_all, fetch_value
 
 SKIP_BATCH_SIZE = 5_000
@@ -33,23 +38,25 @@ IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
 RETURN_TIME = Func("pk", Now(), function="deadletters_get_return_time", output_field=DateTimeField())
 """When a manual run with a gate sends a failed item again, or NULL."""
 
-_MARK_CANARIES_SQL = """
+_MARK_CANARIES_SQL = f"""
 WITH waiting AS (
     SELECT item_id, dead_letter_id, position,
            row_number() OVER (PARTITION BY coalesce(stream_id, call_id, item_id) ORDER BY position) = 1 AS is_first
-      FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting' AND (delayed_until > now()) IS NOT TRUE
+      FROM deadletters_recovery_items
+     WHERE run_id = %(run)s AND state = 'waiting' AND (delayed_until > now()) IS NOT TRUE
 ), ranked AS (
     SELECT i.item_id, may_not_return, row_number() OVER (
-           PARTITION BY l.message_type, l.destination, l.perspective_name, may_not_return
-           ORDER BY i.position DESC) AS rank
+           PARTITION BY CASE WHEN NOT ({KEEPS_ORDER_SQL}) THEN l.message_type END,
+                        l.destination, l.perspective_name, may_not_return
+           ORDER BY i.position) AS rank
       FROM waiting i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
-     CROSS JOIN LATERAL (SELECT (l.warnings @> '[{"code": "may_not_return"}]') IS TRUE AS may_not_return) w
+     CROSS JOIN LATERAL (SELECT {MAY_NOT_RETURN_SQL} AS may_not_return) w
      WHERE i.is_first
 )
 UPDATE deadletters_recovery_items SET is_canary = true
- WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, may_not_return DESC, item_id LIMIT %s))
-"""
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, may_not_return DESC, item_id LIMIT %(count)s))
+"""  # noqa: S608 - built from constants
 
 # An outcome is unknown after a timeout, or after a refusal whose token shows that the message may have been published.
 # Within a run, such a call stays blocked until the run ends. A policy's run is exempt, because it may never end.
@@ -109,12 +116,13 @@ def end_run(run_id: UUID, state: RunState) -> None:
 
 
 def mark_canaries(run_id: UUID, count: int) -> None:
-    """Choose the items to send first: the newest of each type and target, but only the first of a stream or call.
+    """Choose the items to send first: the oldest of each type and target, but only the first of a stream or call.
 
+    In a destination that keeps the order, no type may overtake another, so its oldest letters are chosen.
     Letters that may not return get a canary of their own, so that other canaries do not pass for them.
     """
     if count:
-        execute(_MARK_CANARIES_SQL, [run_id, count])
+        execute(_MARK_CANARIES_SQL, {"run": run_id, "count": count, "ordered_sources": list_ordered_sources()})
 
 
 def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
@@ -196,6 +204,9 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
     counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))
+    if run.destination:
+        sent_ids = letter_ids.filter(state=ItemState.SENT)
+        destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=sent_ids))
     if plan.refused_signatures:
         letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
         covered = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)

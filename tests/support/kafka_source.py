@@ -37,6 +37,9 @@ class MockAdminClient(AdminClient):
             future.set_result(SimpleNamespace(topic_id=name, partitions=partitions.values()))
         return futures
 
+    def describe_configs(self, *_resources: Any, **_options: Any) -> dict[Any, Future[Any]]:
+        return {}
+
 
 @contextmanager
 def run_mock_cluster() -> Iterator[str]:

@@ -7,6 +7,7 @@ from typing import IO
 
 from deadletters.base.lines import UnreadableFile, read_lines
 from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, SourceKind
 from deadletters.connectors.importing.records import MESSAGE_FIELDS, read_fields, read_message
@@ -18,6 +19,10 @@ from queues.core.payloads import parse_members, read_metadata
 BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
 MAX_REPORTED_ERRORS = 20
+
+FILE_WARNING = LetterWarning(
+    WarningCode.MAY_NOT_RETURN, "This message was imported from a file. If it fails again, it may not return."
+)
 
 _FIELDS = {**MESSAGE_FIELDS, "stream": str, "source_reason": str}
 
@@ -57,6 +62,8 @@ def read_batches(file: IO[bytes], *, file_name: str, connector: Connector) -> It
         if isinstance(connector, FileSource):
             reason = "It was imported from a file without naming a connector to recover it through."
             message = replace(message, destination=None, unrecoverable_reason=reason)
+        elif not connector.kind.is_worker:  # A worker reports any failure, wherever its task came from.
+            message = replace(message, warnings=[*message.warnings, FILE_WARNING])
         messages.append(message)
         size += len(line)
         if len(messages) == BATCH_SIZE or size >= BATCH_BYTES:

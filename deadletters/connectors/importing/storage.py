@@ -137,6 +137,8 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
             results[index] = StoredMessage(key, ImportOutcome.DUPLICATE)
             continue
         if key in changed:
+            if match.letter is None and not connector.kind.is_worker:
+                break  # It may get a letter of its own, which must be older than those of the messages behind it.
             continue
         changed.add(key)
         row = builder.build(arrival, match)

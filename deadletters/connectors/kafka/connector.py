@@ -7,7 +7,6 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from hashlib import sha256
-from operator import methodcaller
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from deadletters.base.digests import get_digest
@@ -70,6 +69,11 @@ READ_AGAIN_WARNING = LetterWarning(
 )
 UNREADABLE_HEADERS_WARNING = LetterWarning(
     WarningCode.OTHER, "The name of a header is not valid UTF-8, so no header could be read. Recovery sends none."
+)
+DELETION_WARNING = LetterWarning(
+    WarningCode.OTHER,
+    "This tombstone has no error, so it may only remove a record from the dead-letter topic. If you choose a "
+    "destination and recover it, its consumer gets a delete for this key.",
 )
 
 
@@ -137,7 +141,7 @@ class KafkaConnector(BrokerConnector):
         reader = self._open_reader(cursor)
         with closing(reader.read(BATCH_SIZE)) as batches:
             for records in batches:
-                messages = [self._convert(record, reader) for record in records]
+                messages = [self._convert(record, pairs, reader) for record, pairs in records]
                 yield Batch(messages=_warn_of_copies(messages), cursor=reader.cursor, warnings=reader.warnings)
         yield Batch(cursor=reader.cursor, warnings=reader.warnings, is_incomplete=reader.has_open_transaction)
         if reader.errors:  # They did not stop the import of the other topics.
@@ -149,9 +153,9 @@ class KafkaConnector(BrokerConnector):
         reader.find_pending(self.queues, destinations)
         return reader
 
-    def _convert(self, record: "Message", reader: Reader) -> ImportedMessage:
+    def _convert(self, record: "Message", pairs: Pairs | None, reader: Reader) -> ImportedMessage:
         topic, warnings = str(record.topic()), [MAY_NOT_RETURN_WARNING]
-        if (pairs := _read_headers(record)) is None:
+        if pairs is None:
             pairs, warnings = [], [*warnings, UNREADABLE_HEADERS_WARNING]
         reading = self._unwrap(record, pairs)
         key, value, pairs = record.key(), record.value(), _encode_headers(reading)
@@ -163,6 +167,8 @@ class KafkaConnector(BrokerConnector):
         headers = {name: each for name, each in headers.items() if name not in _OWN_HEADERS}
         is_replayed = reading.is_custom and diagnosis.topic in self.replay_groups  # Its consumer may drop our headers.
         properties = _build_properties(record, diagnosis, is_recovery=is_replayed or recovery is not None)
+        if properties.get("may_be_deletion"):
+            warnings.append(DELETION_WARNING)
         kept = get_application_headers(headers)
         properties |= _describe_order(names, kept)
 
@@ -223,10 +229,8 @@ class KafkaConnector(BrokerConnector):
         consumer = self._find_consumer(message.properties)
         if message.likeness and consumer and diagnosis.topic == consumer.topic != consumer.destination:
             diagnosis = replace(diagnosis, topic="")  # A team's own code may name this topic for the replay topic too.
-        if diagnosis.topic not in (
-            "",
-            recovery.topic,
-        ):  # Frameworks copy headers to the records that a consumer writes.
+        # Frameworks copy headers to the records that a consumer writes.
+        if diagnosis.topic not in ("", recovery.topic):
             return message
         intended_group = headers.get(GROUP_HEADER)
         if not diagnosis.group:
@@ -251,7 +255,7 @@ class KafkaConnector(BrokerConnector):
     ) -> Route:
         """Return the route to the destination of the record's consumer. Any producer can write an origin header."""
         route = route._replace(configured="", doubt="", rules_digest=self.rules_digest)
-        consumer = self._find_consumer(properties)
+        consumer = None if properties.get("may_be_deletion") else self._find_consumer(properties)
         if consumer and consumer.uses_original_topic:
             doubt = (
                 f'Recovery sends this record to its original topic "{consumer.topic}", so every consumer group gets '
@@ -316,18 +320,6 @@ class KafkaConnector(BrokerConnector):
         kafka.close_all()
 
 
-def _read_headers(record: "Message") -> Pairs | None:
-    """Return a record's headers, or None if a name is not UTF-8.
-
-    confluent-kafka then returns a corrupt list with an exception set. Python turns that into SystemError, except in a
-    direct call that it has optimised, where using the list would crash the process. `methodcaller` always checks.
-    """
-    try:
-        return methodcaller("headers")(record) or []
-    except (UnicodeDecodeError, SystemError):
-        return None
-
-
 def _identify_original(
     record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any], consumer: ListedConsumer | None
 ) -> tuple[str, str] | None:
@@ -370,6 +362,7 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
         "original_offset": diagnosis.offset,
         "consumer_group": diagnosis.group or None,
         "is_tombstone": record.value() is None,
+        "may_be_deletion": record.value() is None and not (diagnosis.failure or diagnosis.topic),
         "is_recovery": is_recovery,
     }
     return {name: value for name, value in properties.items() if value is not None and value is not False}

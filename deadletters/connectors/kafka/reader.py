@@ -6,11 +6,13 @@ the letters, so they are right after a crash, and after the database has been re
 
 import time
 from collections.abc import Collection, Generator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from copy import deepcopy
+from operator import methodcaller
 from typing import Any, NamedTuple, TypedDict
 
 from deadletters.connectors import ConnectorError
+from deadletters.connectors.kafka.headers import Pairs
 from queues.conf import conf
 from queues.transports.kafka import ConnectionErrors, describe_topic_error
 
@@ -25,9 +27,11 @@ from confluent_kafka import (
     TopicCollection,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, OffsetSpec
+from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec, ResourceType
 
 BATCH_BYTES = 8 * 1024 * 1024
+HEADER_OVERHEAD_BYTES = 64
+"""Even an empty header takes memory."""
 SILENCE_SECONDS = 20
 """How long Kafka may send nothing although records remain. It is well below the import's lease."""
 POLL_SECONDS = 0.2
@@ -50,6 +54,8 @@ _CONSUMER_GUARANTEES = {
 }
 
 Partition = tuple[str, int]
+Record = tuple[Message, Pairs | None]
+"""A record and the result of `_read_headers`."""
 
 
 class RecordPosition(NamedTuple):
@@ -85,7 +91,7 @@ class Reader:
     Attributes:
         topics: The cursors by topic. Those of topics that are no longer listed are kept.
         losses: Maps the warning about each loss of records to the time at which it was noticed.
-        destination_errors: Why letters could not be sent to some topics.
+        topic_warnings: Problems with the configuration of topics that do not stop the import.
         ends: The offset up to which this pass has yet to read each partition.
         errors: Why some topics cannot be read.
         has_open_transaction: Further records wait for a transaction to end.
@@ -99,7 +105,7 @@ class Reader:
         }
         self.ends: dict[Partition, int] = {}
         self.errors: list[str] = []
-        self.destination_errors: list[str] = []
+        self.topic_warnings: list[str] = []
         self.has_open_transaction = False
         self._starts: dict[Partition, int] = {}
         self._leader_epochs: dict[Partition, int | None] = {}
@@ -114,7 +120,7 @@ class Reader:
 
     @property
     def warnings(self) -> list[str]:
-        return [*self.losses, *self.destination_errors]
+        return [*self.losses, *self.topic_warnings]
 
     def count_pending(self) -> int:
         """Return at least the number of records to read. Transactions and compaction leave gaps in the offsets."""
@@ -131,13 +137,14 @@ class Reader:
         futures = admin.describe_topics(TopicCollection([*topics, *destinations]), request_timeout=timeout)
         for topic in sorted(destinations):
             if (failure := futures[topic].exception()) and (advice := describe_topic_error(topic, failure.args[0])):
-                self.destination_errors.append(f"Some letters cannot be recovered. {advice}")
+                self.topic_warnings.append(f"Some letters cannot be recovered. {advice}")
         for topic in topics:
             try:
                 descriptions[topic] = futures[topic].result()
             except KafkaException as error:
                 admin.poll(0)
                 self._add_error(topic, error.args[0])
+        self._warn_of_compaction(admin, descriptions)
         partitions = [(topic, each.id) for topic, found in descriptions.items() for each in found.partitions]
         starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
         written = self._list_offsets(admin, starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
@@ -151,6 +158,19 @@ class Reader:
             self._check_offset(partition, max(end, written[partition].offset))
             self.has_open_transaction |= end < written[partition].offset
             self._plan_partition(partition, end)
+
+    def _warn_of_compaction(self, admin: AdminClient, topics: Collection[str]) -> None:
+        if not topics:
+            return
+        resources = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
+        futures = admin.describe_configs(resources, request_timeout=conf().transport_timeout_seconds)
+        for resource, future in futures.items():
+            with suppress(KafkaException):  # The import does not need the permission DescribeConfigs.
+                if (policy := future.result().get("cleanup.policy")) and "compact" in str(policy.value):
+                    self.topic_warnings.append(
+                        f'The dead-letter topic "{resource.name}" is compacted, so Kafka can delete a failure before '
+                        "it is imported if a later record has the same key. Set its cleanup.policy to delete."
+                    )
 
     def _plan_partition(self, partition: Partition, end: int) -> None:
         """Add a partition to this pass if it has new records or a new leader. Its last record is then verified."""
@@ -215,7 +235,7 @@ class Reader:
         if last := cursor["last_records"].pop(number, None):
             cursor["rewound_from"][number] = last
 
-    def read(self, batch_size: int) -> Generator[list[Message], None, None]:
+    def read(self, batch_size: int) -> Generator[list[Record], None, None]:
         """Yield the pending records in batches. At each yield, `cursor` is that after the batch."""
         if not self.ends:
             return
@@ -234,13 +254,14 @@ class Reader:
         last = RecordPosition(*saved)
         return (record.offset() or 0) <= last.offset and (record.leader_epoch() or 0) <= (last.leader_epoch or 0)
 
-    def _read_batch(self, consumer: Consumer, batch_size: int) -> list[Message]:
-        records: list[Message] = []
+    def _read_batch(self, consumer: Consumer, batch_size: int) -> list[Record]:
+        records: list[Record] = []
         size, deadline = 0, time.monotonic() + SILENCE_SECONDS
         while self.ends and len(records) < batch_size and size < BATCH_BYTES:
             if (event := consumer.poll(POLL_SECONDS)) is not None and self._advance(consumer, event):
-                records.append(event)
-                size += len(event)
+                headers = _read_headers(event)
+                records.append((event, headers))
+                size += _measure(event, headers)
             if time.monotonic() > deadline:
                 if not records:
                     self.errors.append(self._connection_errors.describe(KafkaError(KafkaError._TIMED_OUT)))
@@ -295,6 +316,27 @@ class Reader:
     def _add_loss(self, text: str) -> None:
         self.losses[text] = time.time()
         self.losses = dict(sorted(self.losses.items(), key=lambda item: item[1])[-MAX_WARNINGS:])
+
+
+def _read_headers(record: Message) -> Pairs | None:
+    """Return a record's headers, or None if a name is not UTF-8.
+
+    confluent-kafka then returns a corrupt list with an exception set. Python turns that into SystemError, except in a
+    direct call that it has optimised, where using the list would crash the process. `methodcaller` always checks.
+    Call this only once for each record.
+    """
+    try:
+        return methodcaller("headers")(record) or []
+    except (UnicodeDecodeError, SystemError):
+        return None
+
+
+def _measure(record: Message, headers: Pairs | None) -> int:
+    """Return the size of a record's key, value and headers. One with unreadable headers ends its batch."""
+    if headers is None:
+        return BATCH_BYTES
+    header_bytes = sum(HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"") for name, value in headers)
+    return len(record.key() or b"") + len(record) + header_bytes
 
 
 def _create_client(client_class: Any, config: Mapping[str, Any]) -> Any:

@@ -75,6 +75,11 @@ REPEAT_WARNING = LetterWarning(
     "An import was interrupted after it had stored a message with this body. This may be the same failure again, "
     "so check that it has not been recovered already.",
 )
+PARKED_WARNING = LetterWarning(
+    WarningCode.MAY_NOT_RETURN,
+    "Neither RabbitMQ nor a known framework moved this message from its destination to the dead-letter queue. If it "
+    "fails again, it may not return.",
+)
 UNPAIRED_TASK_WARNING = LetterWarning(
     WarningCode.HAS_COPY,
     "This Celery task uses protocol 1 with a serializer other than JSON. If its worker captures failures, the task "
@@ -250,6 +255,7 @@ class RabbitMQConnector(BrokerConnector):
         FailureReason.SERIALIZATION_ERROR: "Invalid message",
     }
     uses_default_exchange = True
+    keeps_order = True
 
     def __init__(
         self,
@@ -627,13 +633,13 @@ def _plan_route(
     """Return the properties that route a recovery as the message was routed, and any warnings about it."""
     is_celery_task = bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
     if diagnosis.queue not in ("", destination):
-        diagnosis = replace(diagnosis, routing_keys=(), expiration=None)
+        diagnosis = replace(diagnosis, routing_keys=(), expiration=None, has_way_back=False)
 
     keys = diagnosis.routing_keys
     if not keys and delivery.exchange:
         keys = [delivery.routing_key]  # Most consumers that move a message keep its key, as an alternate exchange does.
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
-    warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys)
+    warnings = _warn_of_lost_key(delivery, diagnosis, keys, usable_keys) if diagnosis.has_way_back else [PARKED_WARNING]
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
         text = (
             f'Recovery adds the routing key "{destination}". If the message is retried through an exchange, other '

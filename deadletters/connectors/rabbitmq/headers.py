@@ -38,6 +38,7 @@ class Diagnosis:
         routing_keys: The key with which the message reached that queue, then its CC keys. Empty if they are unknown.
         expiration: The `expiration` property that RabbitMQ removed when it dead-lettered the message.
         is_moved_by_framework: The framework moves a failed message to a fixed queue, whatever its routing key.
+        has_way_back: RabbitMQ or a framework has moved the message, and would move it again after another failure.
     """
 
     failure: Failure | None = None
@@ -49,6 +50,7 @@ class Diagnosis:
     routing_keys: Sequence[str] = ()
     expiration: str | None = None
     is_moved_by_framework: bool = False
+    has_way_back: bool = False
     failed_at: datetime | None = None
     attempts: int = 0
     reason: SourceReason = SourceReason.DEAD_LETTER_QUEUE
@@ -74,7 +76,7 @@ def diagnose(
     """
     report = read_report(headers, body) or Report()
     if report.is_moved_by_framework:
-        diagnosis = Diagnosis(queue=report.find_queue(dead_letter_queue), is_moved_by_framework=True)
+        diagnosis = Diagnosis(queue=report.find_queue(dead_letter_queue), is_moved_by_framework=True, has_way_back=True)
     else:
         diagnosis = _read_route(headers, (dead_letter_queue, *others), count_consumers)
     return replace(
@@ -117,7 +119,7 @@ def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountCons
     """
     if not deaths:
         return Diagnosis()
-    latest = _read_death(deaths[0])
+    latest = replace(_read_death(deaths[0]), has_way_back=True)
     if deaths[0].get("reason") in _CONSUMER_REASONS or count_consumers(latest.queue):
         return latest
     if earlier := _read_earlier_failure(deaths):
@@ -163,7 +165,7 @@ def _read_spring(
     headers: Mapping[str, Any], deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers
 ) -> Diagnosis:
     key = headers.get("x-original-routingKey")
-    diagnosis = Diagnosis(routing_keys=[key] if isinstance(key, str) else ())
+    diagnosis = Diagnosis(routing_keys=[key] if isinstance(key, str) else (), has_way_back=True)
     # Spring records the exchange and routing key. They identify the queue only if the exchange is the default one.
     if headers.get("x-original-exchange") == "" and isinstance(key, str) and count_consumers(key) is not None:
         return replace(diagnosis, queue=key)

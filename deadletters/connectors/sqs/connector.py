@@ -45,8 +45,11 @@ ASSUMED_MAX_BYTES = 256 * 1024
 
 TOKEN_BYTES = 64
 """The size of the token's attribute, including its name and type."""
-NO_ROOM_WARNING = LetterWarning(
-    WarningCode.HAS_COPY, "This message has no room for a token. If it fails again, it will appear as a new letter."
+NO_ROOM_WARNINGS = (
+    LetterWarning(
+        WarningCode.HAS_COPY, "This message has no room for a token. If it fails again, it will appear as a new letter."
+    ),
+    LetterWarning(WarningCode.MAY_NOT_RETURN, "Without a token, a run cannot see that this message has failed again."),
 )
 
 WAIT_SECONDS = 1
@@ -409,7 +412,7 @@ def _convert(
         return _convert_task(imported, *task)
     if contents.has_token_in_wrapper or _has_room_for_token(imported, attributes, size_limit):
         return imported
-    return replace(imported, warnings=[*warnings, NO_ROOM_WARNING])
+    return replace(imported, warnings=[*warnings, *NO_ROOM_WARNINGS])
 
 
 def _describe_failure(

@@ -20,6 +20,8 @@ from queues.core.outcomes import Terminal
 from queues.db import set_server_keepalives
 
 BATCH_SIZE = 200
+BATCH_BYTES = 8 * 1024 * 1024
+FETCH_ROWS = 10
 STATEMENT_TIMEOUT = "30s"
 
 _HELD, _RECOVERED, _PERMANENTLY_FAILED = 2, 3, 4  # Whizbang's DeadLetterRecoveryStatus.
@@ -77,7 +79,7 @@ class WhizbangConnector(Connector):
             position = self._start_pass(connection, cursor)
             while True:
                 self._prepare_transaction(connection)
-                rows = connection.execute(_BATCH_SQL, position).fetchall()
+                rows = _read_batch(connection, position)
                 connection.rollback()
                 if not rows:
                     break
@@ -179,3 +181,16 @@ class WhizbangConnector(Connector):
             raise ConnectorError(message) from error
         except psycopg.Error as error:
             raise ConnectorError(f"Whizbang's database cannot be read: {error}") from error
+
+
+def _read_batch(connection: psycopg.Connection[Any], position: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the next rows. A server-side cursor leaves those beyond `BATCH_BYTES` in the database."""
+    rows, size = [], 0
+    with connection.cursor("dead_letters") as cursor:
+        cursor.itersize = FETCH_ROWS
+        for row in cursor.execute(_BATCH_SQL, position):
+            rows.append(row)
+            size += sum(len(value.encode()) for value in row.values() if isinstance(value, str))
+            if size >= BATCH_BYTES:
+                break
+    return rows

@@ -231,8 +231,10 @@ def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:
         yield f"  {breakdown.title}: {shares}"
     if preview.ages is not None:
         yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
-    if preview.stream_count:
-        yield f"  Streams: {preview.stream_count:,}, each recovered in order"
+    if preview.order:
+        yield f"  Order: {preview.order.describe()}"
+        if preview.order.streams:
+            yield f"  Streams: {preview.order.streams:,}, each recovered in order"
     if preview.identical_calls and preview.identical_calls.letters:
         yield f"  {preview.identical_calls.describe()}. {Duplicates(plan.duplicates).label} (see --duplicates)."
 

@@ -9,6 +9,7 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
+from deadletters.connectors.registry import get_connectors
 from deadletters.models import Disposition, ItemState, RecoveryItem, RecoveryStatus
 from queues.db import Row, fetch_all
 
@@ -25,6 +26,11 @@ DESTINATION_SQL = """
 coalesce((SELECT nullif(destination, '') FROM deadletters_recovery_runs WHERE run_id = %(run)s), l.destination)
 """
 SIGNATURE_SQL = "jsonb_build_array(source_table, message_type, metadata -> 'parameters')::text"
+KEEPS_ORDER_SQL = """
+l.source_table = ANY (%(ordered_sources)s) AND l.origin ->> 'message_format' IS DISTINCT FROM 'celery'
+"""
+"""Matches the letters that stay in order without a stream. The parameter is the result of `list_ordered_sources`."""
+MAY_NOT_RETURN_SQL = """(l.warnings @> '[{"code": "may_not_return"}]') IS TRUE"""
 # A refusal that is newer than the snapshot has changed its letter, and the operator may not have seen it.
 SIGNATURE_REFUSAL_SQL = f"""
 CASE WHEN l.recoveries_total > 0 AND l.row_version = items.row_version THEN (
@@ -84,6 +90,33 @@ class IdenticalCalls:
         return _("%(letters)s letters are copies of %(calls)s calls") % numbers
 
 
+@dataclass(frozen=True)
+class Order:
+    """How far a run keeps the order of its letters.
+
+    Attributes:
+        streams: The number of streams that the letters belong to.
+        unordered: The number of letters that have neither a stream nor a destination that keeps the order.
+        has_early_canaries: In a destination that keeps the order, only some letters may not return.
+    """
+
+    streams: int
+    unordered: int
+    has_early_canaries: bool
+
+    def describe(self) -> str:
+        if self.has_early_canaries:
+            return _("Oldest first, but the order cannot be kept: letters that may not return get their own canaries.")
+        if self.unordered > 1:
+            return _("Oldest first, but the order cannot be kept: letters without a stream are processed in parallel.")
+        return _("Oldest first.")
+
+
+def list_ordered_sources() -> list[str]:
+    """Return the sources whose destinations keep the order of all messages."""
+    return [name for name, connector in get_connectors().items() if connector.keeps_order]
+
+
 def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[Row]:
     """Run a query that reads from the `items` CTE, and return its rows."""
     return fetch_all(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
@@ -139,9 +172,22 @@ def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
     )
 
 
-def count_streams(run_id: UUID) -> int:
-    """Count the streams that the letters belong to."""
-    return int(query_items("SELECT count(DISTINCT stream_id) FROM items", run_id)[0].count)
+def summarize_order(run_id: UUID) -> Order:
+    """Count the streams, and find the letters that `store.mark_canaries` or their destination would reorder."""
+    sql = f"""
+        , letters AS MATERIALIZED (
+            SELECT l.stream_id, {DESTINATION_SQL} AS destination, {KEEPS_ORDER_SQL} AS keeps_order,
+                   {MAY_NOT_RETURN_SQL} AS may_not_return
+              FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+        )
+        SELECT count(DISTINCT stream_id) AS streams,
+               count(*) FILTER (WHERE stream_id IS NULL AND NOT keeps_order) AS unordered,
+               EXISTS (SELECT FROM letters WHERE keeps_order
+                        GROUP BY destination HAVING bool_or(may_not_return) AND NOT bool_and(may_not_return)
+                      ) AS has_early_canaries
+          FROM letters
+    """  # noqa: S608 - built from constants
+    return Order(**query_items(sql, run_id, ordered_sources=list_ordered_sources())[0]._asdict())
 
 
 def count_identical_calls(run_id: UUID) -> IdenticalCalls:

@@ -107,9 +107,9 @@ def test_failed_child_counts_against_the_run_but_its_parent_is_recovered(operato
 
 @pytest.fixture
 def marked_run(memory, operator):
-    """A run that has sent its canary. Only its oldest letter may not return, and canaries are usually the newest."""
+    """A run that has sent its canary. Only its newest letter may not return, and canaries are usually the oldest."""
     letters = [memory.add() for _ in range(3)]
-    DeadLetter.objects.filter(pk=letters[0].pk).update(warnings=MAY_NOT_RETURN)
+    DeadLetter.objects.filter(pk=letters[-1].pk).update(warnings=MAY_NOT_RETURN)
     run_id = start_run(operator, plan=Plan(canary=1))
     advance()
     return run_id

@@ -2,10 +2,13 @@
 
 import gzip
 import json
+from io import BytesIO
 
 import pytest
 
 from deadletters.connectors import ConnectorError
+from deadletters.connectors.importing.jsonlines import read_batches
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.models import ConnectorState, DeadLetter, OperatorAction
 from queues.tasks import tick
 from queues.upkeep import periodic
@@ -121,3 +124,12 @@ def test_tick_imports_and_saves_errors_instead_of_raising(memory):
 
     assert DeadLetter.objects.count() == 1
     assert ConnectorState.objects.get().last_error == "no such queue"
+
+
+def test_letter_from_a_file_may_not_return(memory):
+    line = json.dumps({"type": "test.N", "destination": "orders", "payload": {}})
+
+    for batch in read_batches(BytesIO(line.encode()), file_name="failed.jsonl", connector=memory):
+        store_messages(memory, batch.messages)
+
+    assert [warning.code for warning in DeadLetter.objects.get().get_warning_details()] == ["may_not_return"]

@@ -91,7 +91,7 @@ def test_preview_counts_waiting_letters():
         "older": 1,
     }
     assert (preview.ages.oldest, preview.ages.newest) == (letters[2].dead_lettered_at, letters[0].dead_lettered_at)
-    assert preview.stream_count == 1
+    assert preview.order.streams == 1
     assert preview.scan_limit is None
 
 
@@ -229,11 +229,11 @@ def test_preview_reports_its_scan_limit(monkeypatch):
 def test_slow_section_is_omitted(monkeypatch):
     run = create_run([create_letter()])
     monkeypatch.setattr("deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS", 0.5)
-    monkeypatch.setattr(queries, "count_streams", lambda run_id: queries.query_items("SELECT pg_sleep(60)", run_id))
+    monkeypatch.setattr(queries, "summarize_order", lambda run_id: queries.query_items("SELECT pg_sleep(60)", run_id))
 
     preview = build_preview(run.pk)
 
-    assert preview.stream_count is None
+    assert preview.order is None
     assert preview.is_incomplete
     assert preview.breakdowns[1].rows[0][1] == 1
     with connection.cursor() as cursor:
@@ -256,7 +256,7 @@ def test_failed_section_is_omitted_and_logged(monkeypatch):
 def test_empty_run_has_an_empty_preview():
     preview = build_preview(create_run(state=RunState.READY).pk)
 
-    assert (preview.breakdowns, preview.stream_count, preview.ages.oldest) == ([], 0, None)
+    assert (preview.breakdowns, preview.order.streams, preview.ages.oldest) == ([], 0, None)
     assert [risk.key for risk in preview.risks] == ["no_worker"]
 
 

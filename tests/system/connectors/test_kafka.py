@@ -100,6 +100,43 @@ def test_recovery_keeps_the_key_the_value_and_the_applications_headers(source, l
     assert source.consume(source.topic) == []
 
 
+@pytest.mark.parametrize("key", [b"order-1", None])
+def test_tombstone_without_error_headers_is_sent_only_after_its_destination_is_chosen(source, list_consumers, lea, key):
+    source.write(None, key)
+    import_from_source()
+    list_consumers(source.consumer, {"group": "mail", "topic": "other", "replay_topic": "other-replay"})
+    import_from_source()
+    list_consumers(source.consumer)
+    (letter,) = import_from_source()
+
+    assert letter.destination is None
+    assert "other" in list_warning_codes(letter)
+    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination=source.queue)
+    recover_and_drain(letter, lea)
+    assert source.take_redelivered() == [None]
+
+
+def test_run_skips_a_tombstone_that_removes_a_dead_letter(source, lea):
+    source.fail(b"{}", b"order-1")
+    source.write(None, b"order-1")
+    import_from_source()
+
+    recover_all(lea)
+    drain("wh_outbox")
+
+    assert source.take_redelivered() == [b"{}"]
+
+
+@pytest.mark.parametrize("part", ["key", "header"])
+def test_keys_and_headers_count_towards_the_size_of_a_batch(source, monkeypatch, part):
+    monkeypatch.setattr(reader, "BATCH_BYTES", 100_000)
+    large = b"x" * 60_000
+    for _ in range(4):
+        source.write(b"{}", large if part == "key" else None, [("a", large)] if part == "header" else [], partition=0)
+
+    assert max(len(batch.messages) for batch in get_connector("source").fetch(None)) == 2
+
+
 def test_letters_of_a_key_keep_their_order_after_the_first_has_failed_again(source, lea):
     bodies = [b"%d" % number for number in range(4)]
     for body, timestamp in zip(bodies, (1_700_000_000_000, 1_600_000_000_000, 2**45, 1), strict=True):

@@ -307,3 +307,14 @@ def test_record_that_is_larger_than_a_batch_is_imported(kafka, connect):
     connect(kafka, topics={topic: []})
 
     assert [bytes(letter.envelope_raw) for letter in import_from_source()] == [body]
+
+
+def test_sources_warns_of_a_compacted_dead_letter_topic(kafka, connect):
+    topic = f"{kafka.topic}-compacted"
+    kafka.create_topic(topic, **{"cleanup.policy": "compact,delete"})
+    connect(kafka, topics={topic: [], kafka.dead_letter_topic: []})
+
+    import_from_source()
+
+    (warning,) = ConnectorState.objects.get().warnings
+    assert f'"{topic}" is compacted' in warning

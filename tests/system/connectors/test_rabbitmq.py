@@ -20,14 +20,18 @@ from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.rabbitmq import connector as rabbitmq
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.registry import get_connector
-from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from deadletters.triage.letters.services import choose_destination, edit
 from queues.core.outcomes import FailureReason
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain
 from tests.support.rabbitmq import FIELDS, Topology, encode_table
+from tests.support.runs import start_run
 from tests.support.workers import eventually
 from tests.system.connectors import test_celery
 from tests.system.worker.cluster import start_cluster
@@ -238,6 +242,7 @@ def test_message_from_a_retry_loop_goes_to_the_queue_that_rejected_it(broker, le
     retry_and_park()
     letter = import_letter(broker)
     assert any("adds the routing key" in warning for warning in get_warnings(letter))
+    assert rabbitmq.PARKED_WARNING.text in get_warnings(letter)
     assert_fails_again(broker, lea, letter, retry_and_park)
 
 
@@ -272,7 +277,7 @@ def test_message_that_its_consumer_moves_returns(broker, connect, lea, consumer)
     park(broker, exchange, key, **headers, **stale)
 
     letter = import_letter(broker)
-    assert bool(get_warnings(letter)) == (consumer == "own key")
+    assert bool(get_warnings(letter)) == (consumer in ("own key", "own queue"))
     assert_fails_again(broker, lea, letter, lambda: park(broker, exchange, key, **headers))
 
 
@@ -553,6 +558,59 @@ def test_message_that_could_expire_unnoticed_gets_a_warning(broker):
     assert get_warnings(import_letter(broker))
 
 
+def test_expired_events_are_recovered_in_the_order_of_their_queue(broker, lea, settings):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "OBSERVATION_SECONDS": 0.01}
+    broker.queue("work", message_ttl=1, dead_letter_exchange="", dead_letter_routing_key=broker.queue("dlq"))
+    bodies = [b"%d" % number for number in range(30)]
+    for number, body in enumerate(bodies):
+        broker.publish("", broker.work, body, type=f"event.{number // 10}")
+    broker.wait_for(30)
+    import_from_source()
+    broker.channel.queue_delete(broker.work)
+    broker.declare_simple()  # The recoveries must not expire.
+
+    run_id = start_run(lea, Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True))), Plan())
+    eventually(lambda: advance_run(run_id).has_ended, "the run has ended")
+
+    assert [broker.take(broker.work).body for _ in bodies] == bodies
+
+
+def advance_run(run_id):
+    dispatch_runs(AMPLE_SECONDS)
+    drain("wh_outbox")
+    import_from_source()
+    return RecoveryRun.objects.get(pk=run_id)
+
+
+def test_silence_does_not_pass_the_canaries_of_parked_messages(broker, connect, lea, settings):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "OBSERVATION_SECONDS": 0.01}
+    connect(broker, destinations={broker.queue("dlq"): broker.queue("work")})
+    for number in range(12):
+        broker.publish("", broker.dlq, b"%d" % number)
+    broker.wait_for(12)
+
+    run_id = start_run(lea, Letters(ids=[letter.pk for letter in import_from_source()]), Plan())
+    eventually(lambda: advance_run(run_id).state != "running", "the run has judged its canaries")
+
+    assert RecoveryRun.objects.get().pause_reason == "canary_may_not_return"
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 7
+
+
+def test_message_of_an_unsupported_framework_is_stored_and_sent_unchanged(broker, connect, lea):
+    connect(broker, destinations={broker.queue("dlq"): broker.queue("work")})
+    body = b'O:36:"Symfony\\Component\\Messenger\\Envelope":2:{s:44:"\0stamps";a:0:{}}'
+    stamp = "X-Message-Stamp-Symfony\\Component\\Messenger\\Stamp\\RedeliveryStamp"
+    broker.publish("", broker.dlq, body, {stamp: '[{"retryCount":3}]'})
+    letter = import_letter(broker)
+    assert get_warnings(letter) == [rabbitmq.PARKED_WARNING.text]
+
+    recover_and_drain(letter, lea)
+
+    message = broker.take(broker.work)
+    assert message.body == body
+    assert message.headers[stamp] == '[{"retryCount":3}]'
+
+
 # Refusals
 
 
@@ -764,7 +822,8 @@ def test_second_letter_of_an_interrupted_import_has_a_warning(broker):
 
     letters = import_from_source()
 
-    assert [get_warnings(letter) for letter in letters] == [[], [], *[[rabbitmq.REPEAT_WARNING.text]] * 2, []]
+    is_repeat = [rabbitmq.REPEAT_WARNING.text in get_warnings(letter) for letter in letters]
+    assert is_repeat == [False, False, True, True, False]
     assert ConnectorState.objects.get().cursor == {}
 
 

@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.registry import get_connector
-from deadletters.connectors.sqs.connector import NO_ROOM_WARNING
+from deadletters.connectors.sqs.connector import NO_ROOM_WARNINGS
 from deadletters.models import ConnectorState, RecoveryStatus
 from queues.models import OutboxMessage
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
@@ -101,7 +101,7 @@ def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect)
 
     *_, misrouted = get_warnings()
 
-    assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [NO_ROOM_WARNING.text], 2)
+    assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [each.text for each in NO_ROOM_WARNINGS], 2)
 
 
 @pytest.mark.slow

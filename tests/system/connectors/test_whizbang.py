@@ -117,3 +117,11 @@ def test_later_hold_and_note_are_imported_once(whizbang, lea):
     assert letter.recovery_status == RecoveryStatus.PENDING
     assert letter.operator_notes == "Asked"
     assert letter.notes.count() == 1
+
+
+def test_large_letters_are_imported_in_smaller_batches(whizbang, monkeypatch):
+    monkeypatch.setattr("deadletters.connectors.whizbang.connector.BATCH_BYTES", 100_000)
+    for _ in range(5):
+        whizbang.insert(metadata=Jsonb({"padding": "x" * 60_000}))
+
+    assert [len(batch.messages) for batch in get_connector("source").fetch(None)] == [2, 2, 1, 0]

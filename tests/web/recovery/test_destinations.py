@@ -13,6 +13,7 @@ from deadletters.connectors.destinations import refresh
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
+from deadletters.recovery import gate
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.letters import services
@@ -237,3 +238,29 @@ def test_corrected_configuration_releases_a_letter_that_the_broker_refused(confi
 
     assert DeadLetter.objects.get().hold_reason == hold_reason
     assert get_sent() == []
+
+
+def get_warning_codes():
+    return [warning.code for warning in DeadLetter.objects.get().get_warning_details()]
+
+
+def test_letter_may_not_return_while_it_has_another_destination(configure, lea):
+    letter = add_letter("orders")
+
+    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="big")
+    assert get_warning_codes() == ["may_not_return"]
+
+    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="")
+    assert get_warning_codes() == []
+
+
+@pytest.mark.parametrize(("destination", "codes"), [("big", ["may_not_return"]), ("orders", [])])
+def test_letter_may_not_return_from_the_destination_of_its_run(configure, lea, destination, codes):
+    run_id = runs.prepare(user=lea, scope=Letters(ids=[add_letter("orders").pk]), destination=destination)
+    dispatch_runs(AMPLE_SECONDS)
+    assert bool(gate.explain_refusal(RecoveryRun.objects.get())) == bool(codes)
+
+    runs.start(user=lea, run_id=run_id, plan=SINGLE_BATCH, count=1, acknowledge_warnings=True)
+    dispatch_runs(AMPLE_SECONDS)
+
+    assert get_warning_codes() == codes

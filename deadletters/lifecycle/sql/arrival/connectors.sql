@@ -360,6 +360,9 @@ END $$;
 --
 -- The message of a remote source waits for a worker of that source; see remote.sql.
 --
+-- The letters that a run sends to one destination share a stream unless they have their own, so that two drainers cannot
+-- reorder them. Tasks that a worker has reported need none, because workers run them in parallel.
+--
 -- A task with an ETA stays in the outbox until then. It counts as created at that time, from which waits are measured.
 -- It has no stream, which it would block, and is not tied to a build that may be gone by then.
 --
@@ -374,7 +377,10 @@ LANGUAGE sql AS $$
            jsonb_strip_nulls(jsonb_build_object(
                'dead_letter_id', l.dead_letter_id, 'destination', l.destination,
                'broker', CASE WHEN remote.name IS NOT NULL THEN l.metadata #>> '{properties, deadletters, broker}' END)),
-           CASE WHEN remote.name IS NULL AND task.eta IS NULL THEN l.stream_id END, l.cycle + 1,
+           CASE WHEN remote.name IS NULL AND task.eta IS NULL THEN coalesce(
+                l.stream_id,
+                CASE WHEN l.origin ->> 'side' IS DISTINCT FROM 'worker' THEN md5(item.run_id || l.destination)::uuid END) END,
+           l.cycle + 1,
            CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END,
            coalesce(task.eta, p_now), coalesce(task.eta, p_now), l.dead_letter_id, s.item_id,
            CASE WHEN p_generation IS NOT NULL AND (task.eta > p_now + {{outcome_timeout}}) IS NOT TRUE

@@ -34,10 +34,13 @@ BEGIN
         SELECT m.source_id, w.queue, w.stream_id
           FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, blocks_stream boolean)
          CROSS JOIN LATERAL (
-               SELECT {{queue}} AS queue, w.stream_id FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) w
+               SELECT {{queue}} AS queue, w.stream_id, w.dead_letter_id FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) w
          WHERE m.blocks_stream IS NOT FALSE AND w.stream_id IS NOT NULL
            AND coalesce(m.blocks_stream, {{blocks_stream}} OR (
                SELECT s.held_by FROM wh_streams s WHERE s.queue = w.queue AND s.stream_id = w.stream_id) IS NOT NULL)
+           -- The stream of a run only orders its messages. See deadletters_emit_redeliveries.
+           AND (SELECT l.origin IS NOT NULL AND l.stream_id IS NULL FROM wh_dead_letters l
+                 WHERE l.dead_letter_id = w.dead_letter_id) IS NOT TRUE
          ORDER BY w.queue, w.stream_id
     LOOP
         PERFORM FROM wh_streams s WHERE s.queue = v_message.queue AND s.stream_id = v_message.stream_id FOR UPDATE;
