@@ -10,7 +10,9 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet, TextField, Value
+from django.db.models.fields.json import KT
+from django.db.models.functions import Coalesce
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
@@ -51,8 +53,6 @@ REROUTED_WARNING = LetterWarning(
     "Its destination has changed since the import. If it fails there, it may not return.",
 )
 
-_REROUTED = "rerouted"
-"""The `delivery` of a stored `REROUTED_WARNING`."""
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
 
 
@@ -77,33 +77,25 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     letter.warnings = _update_route_warnings(warnings, route) or None
     letter.origin = letter.origin | {"route": route.as_json()}
     letter.destination = Route(**letter.origin["route"]).destination
-    _update_rerouted_warning(letter)
 
 
-def _update_rerouted_warning(letter: DeadLetter) -> None:
-    """Warn while a broker's letter has another destination than the one whose way back its import has checked."""
-    connector = get_connectors().get(letter.source_table)
-    if letter.origin is None or not isinstance(connector, BrokerConnector):
-        return
-    warnings = letter.warnings or []
-    if letter.destination in (None, Route.load(letter.origin.get("route"), letter.destination).imported):
-        letter.warnings = [each for each in warnings if each.get("delivery") != _REROUTED] or None
-    elif all(each["code"] != WarningCode.MAY_NOT_RETURN for each in warnings):
-        facts = {"delivery": _REROUTED, "since": timezone.now().isoformat(), "has_receipts": connector.sends_receipts}
-        letter.warnings = [*warnings, REROUTED_WARNING._asdict() | facts]
+def select_rerouted(letters: QuerySet[DeadLetter], chosen: str = "") -> QuerySet[DeadLetter]:
+    """Return the letters of brokers that go elsewhere than to the queue whose way back their import has checked."""
+    brokers = [name for name, connector in get_connectors().items() if isinstance(connector, BrokerConnector)]
+    imported = Coalesce(KT("origin__route__imported"), Value(""), output_field=TextField())
+    letters = letters.filter(source_table__in=brokers, origin__has_key="route").alias(imported=imported)
+    return letters.exclude(imported=chosen or F("destination"))
 
 
 def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
-    """Update the warnings of locked letters that a run has just sent to its own destination."""
-    rerouted = list(letters.filter(source_table__in=list_brokers()).only(*COLUMNS, "source_table"))
-    for letter in rerouted:
-        _update_rerouted_warning(letter)
-    save_warnings(rerouted)
-
-
-def list_brokers() -> list[str]:
-    """Return the sources that import dead-letter queues."""
-    return [name for name, connector in get_connectors().items() if isinstance(connector, BrokerConnector)]
+    """Warn that locked letters may not return, if a run has just sent them to another destination."""
+    unwarned = Q(warnings__isnull=True) | ~Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
+    if rerouted := list(select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")):
+        for letter in rerouted:
+            has_receipts = get_connectors()[letter.source_table].sends_receipts
+            warning = REROUTED_WARNING._asdict() | {"since": timezone.now().isoformat(), "has_receipts": has_receipts}
+            letter.warnings = [*(letter.warnings or ()), warning]
+        save_warnings(rerouted)
 
 
 def _update_route_warnings(warnings: list[dict[str, Any]], route: Route) -> list[dict[str, Any]]:

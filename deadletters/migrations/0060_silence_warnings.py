@@ -18,7 +18,6 @@ UPDATE wh_dead_letters l
  WHERE origin ->> 'label' IN ('RabbitMQ', 'Amazon SQS', 'Kafka') AND recovery_status <> {RECOVERED}
    AND NOT origin ? 'unrecoverable_reason' AND (warnings @> '[{{"code": "may_not_return"}}]') IS NOT TRUE
    AND (NOT origin ? 'route'  -- It came from a file.
-        OR destination <> coalesce(origin #>> '{{route, imported}}', '')
         OR strpos(warnings::text, 'no room for a token') > 0
         OR origin ->> 'label' = 'RabbitMQ'
            AND NOT coalesce(metadata -> 'headers', '{{}}') ?| ARRAY[

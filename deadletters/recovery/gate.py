@@ -84,11 +84,10 @@ def find_unconfirmed_sources(run: RecoveryRun) -> list[str]:
 def explain_refusal(run: RecoveryRun) -> str:
     """Return why a prepared run cannot wait for an error to clear, translated, or "" if it can."""
     sources = find_unconfirmed_sources(run)
-    has_no_way_back = Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
-    if run.destination:
-        has_no_way_back |= Q(source_table__in=destinations.list_brokers()) & ~Q(destination=run.destination)
-    may_not_return = DeadLetter.objects.filter(has_no_way_back, pk=OuterRef("dead_letter_id"), source_table__in=sources)
-    if sources and run.items.filter(Exists(may_not_return), state=ItemState.WAITING).exists():
+    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), source_table__in=sources)
+    is_warned = Exists(letters.filter(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}]))
+    is_rerouted = Exists(destinations.select_rerouted(letters, run.destination))
+    if sources and run.items.filter(is_warned | is_rerouted, state=ItemState.WAITING).exists():
         return _("Cannot wait for the error to clear, because neither a success nor a failure would be reported.")
     return ""
 

@@ -204,7 +204,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
     counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))
-    if run.destination:
+    if not run.is_by_policy:
         sent_ids = letter_ids.filter(state=ItemState.SENT)
         destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=sent_ids))
     if plan.refused_signatures:

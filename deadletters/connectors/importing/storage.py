@@ -20,6 +20,7 @@ from deadletters.connectors.importing import deaths, evidence
 from deadletters.connectors.importing.matching import (
     Arrival,
     Effect,
+    Match,
     Matcher,
     get_fallback_id,
     get_source_id,
@@ -136,9 +137,9 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
         if match.effect is Effect.IGNORE:
             results[index] = StoredMessage(key, ImportOutcome.DUPLICATE)
             continue
+        if _holds_up_others(connector, match, changed):
+            break
         if key in changed:
-            if match.letter is None and not connector.kind.is_worker:
-                break  # It may get a letter of its own, which must be older than those of the messages behind it.
             continue
         changed.add(key)
         row = builder.build(arrival, match)
@@ -152,6 +153,11 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
         results[index] = StoredMessage(row["dead_letter_id"], _OUTCOMES[match.effect])
     _write_rows(connector.name, rows, bodies, pairs, other_letters)
     return results
+
+
+def _holds_up_others(connector: Connector, match: Match, changed: set[UUID]) -> bool:
+    """Return True if a message waits for the next pass, and may get a letter that must precede those behind it."""
+    return match.letter is None and match.source_id in changed and not connector.kind.is_worker
 
 
 def _write_rows(

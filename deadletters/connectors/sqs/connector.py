@@ -45,6 +45,10 @@ ASSUMED_MAX_BYTES = 256 * 1024
 
 TOKEN_BYTES = 64
 """The size of the token's attribute, including its name and type."""
+NO_REDRIVE_WARNING = LetterWarning(
+    WarningCode.MAY_NOT_RETURN,
+    "No known redrive policy leads to its dead-letter queue. If this message fails again, it may not return.",
+)
 NO_ROOM_WARNINGS = (
     LetterWarning(
         WarningCode.HAS_COPY, "This message has no room for a token. If it fails again, it will appear as a new letter."
@@ -211,7 +215,7 @@ class SQSConnector(BrokerConnector):
         route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
         destination, warnings = route.destination, route.warnings
         if destination is None:
-            return route, []
+            return route, [] if sources else [NO_REDRIVE_WARNING]
         if len(sources) > 1 and len(self.rules[queue]) == 1:
             text = f'Several queues use "{queue}", so it may not have failed in its destination.'
             warnings.append(LetterWarning(WarningCode.ROUTE, text))

@@ -4,6 +4,7 @@ from importlib import import_module
 
 import pytest
 from django.db import connection
+from django.utils import timezone
 
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import Route
@@ -50,13 +51,6 @@ def test_letter_without_evidence_of_a_way_back_gets_a_warning(settings, fields, 
     assert [warning.code for warning in letter.get_warning_details()] == codes
 
 
-def test_letter_with_another_destination_gets_a_warning(settings):
-    letter = add_letter(settings, label="Amazon SQS")
-    DeadLetter.objects.update(destination="other")
-
-    assert [warning.code for warning in migrate(letter).get_warning_details()] == ["may_not_return"]
-
-
 def test_warning_is_a_notice_in_a_source_with_receipts(settings):
     letter = migrate(add_letter(settings, {"RECEIPTS": True}))
 
@@ -65,7 +59,7 @@ def test_warning_is_a_notice_in_a_source_with_receipts(settings):
 
 def test_recovered_letter_does_not_change(settings):
     letter = add_letter(settings)
-    DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERED)
+    DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERED, recovered_at=timezone.now())
 
     assert migrate(letter).warnings is None
 

@@ -183,3 +183,14 @@ def test_error_that_eventbridge_records_is_imported(sqs):
     sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="{}", MessageAttributes=attributes)
 
     assert import_from_source()[0].error_text == "NO_PERMISSIONS: Access is denied."
+
+
+@pytest.mark.slow
+def test_message_in_a_queue_without_a_redrive_policy_may_not_return(sqs, connect):
+    queue = f"{sqs.dead_letter_queue}-parked"
+    sqs.client.send_message(QueueUrl=sqs.client.create_queue(QueueName=queue)["QueueUrl"], MessageBody="{}")
+    connect(sqs, queues=[queue])
+
+    (letter,) = import_from_source()
+
+    assert [warning.code for warning in letter.get_warning_details()] == ["may_not_return"]

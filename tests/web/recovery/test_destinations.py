@@ -244,14 +244,14 @@ def get_warning_codes():
     return [warning.code for warning in DeadLetter.objects.get().get_warning_details()]
 
 
-def test_letter_may_not_return_while_it_has_another_destination(configure, lea):
+def test_letter_may_not_return_from_a_destination_that_was_chosen_before_its_run(configure, lea):
     letter = add_letter("orders")
-
     services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="big")
-    assert get_warning_codes() == ["may_not_return"]
 
-    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="")
-    assert get_warning_codes() == []
+    start_run(lea, Letters(ids=[letter.pk]))
+    dispatch_runs(AMPLE_SECONDS)
+
+    assert get_warning_codes() == ["may_not_return"]
 
 
 @pytest.mark.parametrize(("destination", "codes"), [("big", ["may_not_return"]), ("orders", [])])
