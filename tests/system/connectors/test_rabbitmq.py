@@ -558,8 +558,9 @@ def test_message_that_could_expire_unnoticed_gets_a_warning(broker):
     assert get_warnings(import_letter(broker))
 
 
-def test_expired_events_are_recovered_in_the_order_of_their_queue(broker, lea, settings):
+def test_expired_events_are_recovered_in_the_order_of_their_queue(broker, connect, lea, settings):
     settings.DEADLETTERS = {**settings.DEADLETTERS, "OBSERVATION_SECONDS": 0.01}
+    connect(broker)
     broker.queue("work", message_ttl=1, dead_letter_exchange="", dead_letter_routing_key=broker.queue("dlq"))
     bodies = [b"%d" % number for number in range(30)]
     for number, body in enumerate(bodies):
