@@ -118,7 +118,7 @@ def test_window_grows_after_the_canary(shop, operator):
 
 def test_failures_after_the_canary_stop_the_run(shop, operator):
     dead_letter_messages(40)
-    shop.fix(*range(30))
+    shop.fix(*range(10, 40))
     run_id = start_run(operator, plan=Plan(canary=3, ramp=3, stop_failures=4))
 
     run = run_to_completion(run_id)
@@ -137,7 +137,7 @@ def test_delay_extends_the_item_deadline(handlers, operator):
     def handle(message):
         if not fixed:
             raise ValueError("no")
-        if message.payload < 2:
+        if message.payload >= 8:
             raise Delay(timedelta(hours=5))
 
     dead_letter_messages(10)
