@@ -88,9 +88,10 @@ def select_rerouted(letters: QuerySet[DeadLetter], chosen: str = "") -> QuerySet
 
 
 def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
-    """Warn that locked letters may not return, if a run has just sent them to another destination."""
+    """Warn that letters may not return if they have another destination than at their import. Locks those letters."""
     unwarned = Q(warnings__isnull=True) | ~Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
-    if rerouted := list(select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")):
+    letters = select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")
+    if rerouted := list(letters.select_for_update(skip_locked=True)):
         for letter in rerouted:
             has_receipts = get_connectors()[letter.source_table].sends_receipts
             warning = REROUTED_WARNING._asdict() | {"since": timezone.now().isoformat(), "has_receipts": has_receipts}

@@ -198,6 +198,8 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     if not run.destination:
         destinations.refresh(DeadLetter.objects.filter(pk__in=letter_ids))
+    if run.is_by_policy:  # The warning stops a policy. A person's run gets it afterwards, for its canaries.
+        destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.BUILD_RETRY else None

@@ -6,16 +6,19 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured, PermissionDenied, ValidationError
 from django.core.management import CommandError, call_command
 from django.db.models.fields.json import KT
+from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
 from deadletters.connectors.base import Route
 from deadletters.connectors.destinations import refresh
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
+from deadletters.lifecycle.policies.decisions import apply_policies, decide
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.recovery import gate
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters import services
 from queues.db import execute
 from queues.models import OutboxMessage
@@ -26,7 +29,9 @@ from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, get_text, select
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import SINGLE_BATCH, reason_counts, start_run
+from tests.support.scheduling import scan
 from tests.support.urls import get_url
+from tests.support.waiting import create_policy
 
 pytestmark = pytest.mark.django_db
 
@@ -252,6 +257,23 @@ def test_letter_may_not_return_from_a_destination_that_was_chosen_before_its_run
     dispatch_runs(AMPLE_SECONDS)
 
     assert get_warning_codes() == ["may_not_return"]
+
+
+@pytest.mark.parametrize(("destination", "kind"), [("big", "needs_person"), ("orders", "automatic")])
+def test_policy_leaves_a_letter_to_a_person_if_it_may_not_return_from_its_destination(
+    configure, lea, destination, kind
+):
+    letter = add_letter("orders")
+    services.choose_destination(dead_letter_id=letter.pk, user=lea, destination=destination)
+    create_policy(source="source", message_type="", first_delay_seconds=0)
+    update_groups()
+    apply_policies([letter.pk])
+
+    scan()
+    dispatch_runs(AMPLE_SECONDS)
+
+    assert decide([letter.pk], now=timezone.now())[letter.pk].decision.kind == kind
+    assert OutboxMessage.objects.exists() == (kind == "automatic")
 
 
 @pytest.mark.parametrize(("destination", "codes"), [("big", ["may_not_return"]), ("orders", [])])
