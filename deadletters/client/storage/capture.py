@@ -118,12 +118,9 @@ class Options:
     def __post_init__(self) -> None:
         self._check_exclude()
         logged_errors.check(self.logged_errors)
-        if self.fail_on_logged_exception is not None and type(self.fail_on_logged_exception) is not bool:
-            raise ValueError("fail_on_logged_exception must be true or false.")
-        for name in ("fail_on_logged_error", "ignore_logged_errors", "broker_aliases"):
-            values = getattr(self, name)
-            if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
-                raise ValueError(f"{name} must be a list of strings.")
+        if not isinstance(self.fail_on_logged_exception, bool | None):
+            raise ValueError("fail_on_logged_exception must be true or false.")  # noqa: TRY004
+        self._check_lists()
         if not isinstance(self.shutdown_seconds, int | float) or not 0 <= self.shutdown_seconds <= 3600:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
@@ -159,6 +156,12 @@ class Options:
         if not self.merged_logged_errors:
             advice = "Logged exceptions now give letters by default, so logged_errors need not be set."
         return f"Remove {' and '.join(names)} from the options, which a later version will refuse. {advice}"
+
+    def _check_lists(self) -> None:
+        for name in ("fail_on_logged_error", "ignore_logged_errors", "broker_aliases"):
+            values = getattr(self, name)
+            if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
+                raise ValueError(f"{name} must be a list of strings.")
 
     def _check_exclude(self) -> None:
         if not isinstance(self.exclude, list | tuple):
