@@ -25,6 +25,7 @@ def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
     letters = DeadLetter.objects.filter(pk__in=triage_by_letter, source_table=source)
     for letter_id, origin in letters.locked().values_list("pk", "origin"):
         triage = triage_by_letter[letter_id]
+        assert origin is not None  # The letter was imported.
         note_digest = get_digest(triage.note, triage.actor) if triage.note or triage.actor else ""
         was_held, previous_digest = origin.get("is_held", False), origin.get("note_digest", "")
         if (triage.is_held, note_digest) != (was_held, previous_digest):

@@ -48,7 +48,7 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
         return duplicate
     note = Note.objects.create(dead_letter_id=dead_letter_id, group_id=group_id, text=text, author=actor.name)
     if dead_letter_id:
-        letters.record_operator(actor.name, text)
+        DeadLetter.objects.filter(pk=dead_letter_id).record_operator(actor.name, text)
     log.record(actor=actor, action="note", dead_letter_id=dead_letter_id, group_id=group_id, after={"note_id": note.pk})
     return note
 
