@@ -23,6 +23,8 @@ _BRACKET = re.compile(r"[(\[{]")
 _REST_OF_CALL = re.compile(r"(?:[\w.]{0,12}\()?[\w.,'=+ -]{0,100}\)")
 """The end of a repr such as `datetime.date(2026, 1, 2)`, whose digits and brackets are not those of the next value."""
 _CUT_END = re.compile(r"\.\.\.[^\w]{0,40}\Z")
+_BINARY = re.compile(r"b'(?:[0-9a-f]{2}[0-9a-f'.]|[^']{0,200}\\x)")
+_CONSTANTS = {"null": "None", "true": "True", "false": "False"}
 _ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d(?:T[\d:.+Z-]{8,24})?")
 
 
@@ -63,6 +65,8 @@ class _Reader:
                 return self.find_any(str(value), json.dumps(value))
             case {"__type__": "bytes", "__value__": str(text)}:
                 return self.find_bytes(text)
+            case {"__type__": "base64"}:
+                return self.find_bytes("")
             case {"__type__": str(kind), "__value__": inner}:  # kombu's JSON
                 return self.find_object(_get_typed_text(kind, inner))
             case dict() | list() | tuple():
@@ -88,7 +92,9 @@ class _Reader:
         )
 
     def find_key(self, key: str) -> bool:
-        return (key.lstrip("-").isdigit() and self.find_any(key)) or self.find_string(key)
+        if key in _CONSTANTS or key.lstrip("-").replace(".", "", 1).isdigit():
+            return self.find_any(key, _CONSTANTS.get(key, key))
+        return self.find_string(key)
 
     def find_string(self, value: str) -> bool:
         value = value[:_MAX_LENGTH]
@@ -111,10 +117,15 @@ class _Reader:
         return True
 
     def find_bytes(self, text: str) -> bool:
-        start = self.text.find("b'", self.position)
-        if start >= 0 and self.text.startswith(f"b'{text}'", start):
-            return self.find_any(f"b'{text}'")
-        return self.find_object("b'")  # Celery has cut them, or written them in hexadecimal.
+        """Find bytes by their text or, if Celery has cut them or written them in hexadecimal, by their form."""
+        if (start := self.text.find("b'", self.position)) < 0:
+            return False
+        for spelling in (f"b'{text}'", repr(text.encode(errors="replace"))):
+            if self.text.startswith(spelling, start):
+                return self.find_any(spelling)
+        is_cut = start + len(text) >= _SHOWN_LENGTH and self.text.startswith(text[:8].partition("'")[0], start + 2)
+        is_binary = (not text or "\ufffd" in text) and bool(_BINARY.match(self.text, start))
+        return (is_cut or is_binary) and self.find_object("b'")
 
     def find_object(self, text: str) -> bool:
         if not self.find_any(text):
@@ -143,6 +154,4 @@ def _get_typed_text(kind: str, value: Any) -> str:
             return f"({value[:4].lstrip('0')}, "
         case "time", _:
             return "time("
-        case "base64", _:
-            return "b'"
     return ""

@@ -14,7 +14,8 @@ WITH revised AS (
             WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
             ORDER BY l.dead_lettered_at DESC LIMIT 1
            ) ~ ('TimeLimitExceeded|JobTimeoutException|Worker(Shutdown|Terminate)|GreenletExit|timeout[.]Timeout'
-                || '|exceptions[.]Terminated|SystemExit|KeyboardInterrupt|RecursionError|MemoryError|CancelledError')
+                || '|exceptions[.]Terminated|SystemExit|KeyboardInterrupt|RecursionError|MemoryError|CancelledError'
+                || '|shutdown[.]Shutdown|StackOverflowError|OutOfMemoryException')
     RETURNING f.group_id
 )
 UPDATE deadletters_failure_groups SET upgraded_at = now() WHERE group_id IN (SELECT group_id FROM revised);

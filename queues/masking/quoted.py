@@ -27,6 +27,8 @@ _MAX_SEARCHED_CHARACTERS = 200_000_000
 _MAX_MATCHES = 5_000
 
 _SHORT = re.compile(r".{,3}|[A-Za-z]{,5}")
+_FIELD_NAME = re.compile(r"[A-Za-z_-]++\d?")
+"""Any other key is data, as in a dictionary of e-mail addresses."""
 _DISTINCTIVE = re.compile(r"(?=.*\d)(?=.*\D).{8}|.{20}", re.DOTALL)
 _BEFORE_VALUE = re.compile(r"""(?:\A|['"`(\[=]|[,:] ?)\Z""")
 _AFTER_VALUE = re.compile(r"""\\*+['"`)\],;&}@\r\n]|\Z""")
@@ -137,6 +139,7 @@ def _iter_hidden(masked: Masked) -> Iterator[str]:
         value = pending.pop()
         if isinstance(value, Mapping | JSONObject):
             pending += (item for key, item in dict(value).items() if key != "__type__")
+            pending += (key for key in dict(value) if not _FIELD_NAME.fullmatch(str(key)))
         elif isinstance(value, list | tuple):
             pending += value
         elif not isinstance(value, Gap):

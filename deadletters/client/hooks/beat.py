@@ -8,7 +8,7 @@ from celery.beat import ScheduleEntry, Service
 
 from deadletters.client.messaging.messages import PERIODIC_HEADER
 
-_due_task: ContextVar[str | None] = ContextVar("due_task", default=None)
+_due_entry: ContextVar[ScheduleEntry | None] = ContextVar("due_entry", default=None)
 
 
 def install(service: Service) -> None:
@@ -16,16 +16,18 @@ def install(service: Service) -> None:
     apply_async = service.scheduler.apply_async
 
     def apply_entry(entry: ScheduleEntry, *args: Any, **kwargs: Any) -> Any:
-        previous = _due_task.set(entry.task)
+        previous = _due_entry.set(entry)
         try:
             return apply_async(entry, *args, **kwargs)
         finally:
-            _due_task.reset(previous)
+            _due_entry.reset(previous)
 
     service.scheduler.apply_async = apply_entry
     signals.before_task_publish.connect(_mark_task)
 
 
 def _mark_task(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    if sender == _due_task.get():
-        headers[PERIODIC_HEADER] = (body if isinstance(body, dict) else headers).get("id")  # Protocol 1 or 2.
+    if (entry := _due_entry.get()) and sender == entry.task:
+        task_id = (body if isinstance(body, dict) else headers).get("id")  # Protocol 1 or 2.
+        is_one_off = getattr(getattr(entry, "model", None), "one_off", False)  # django-celery-beat has no next run.
+        headers[PERIODIC_HEADER] = "" if is_one_off else task_id

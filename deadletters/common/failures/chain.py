@@ -8,6 +8,7 @@ from deadletters.common.introspect import qualified_name, safe_getattr, safe_isi
 
 MAX_NODES = 10_000
 SOFT_TIME_LIMIT = "billiard.exceptions.SoftTimeLimitExceeded"
+_MAX_SUPPRESSED = 10
 
 RETRY_WRAPPER = re.compile(
     r"celery\.exceptions\.(?:Retry|Reject)"
@@ -44,11 +45,19 @@ def _get_linked(node: BaseException) -> list[BaseException]:
     wrapped = node.wrapped if safe_isinstance(node, WrapperError) else _get_last_attempt_error(node)
     cause = safe_getattr(node, "__cause__")
     context = safe_getattr(node, "__context__")
-    is_suppressed = cause is not None or safe_getattr(node, "__suppress_context__") is True
-    if is_suppressed and qualified_name(type(context)) != SOFT_TIME_LIMIT:
-        context = None
+    if cause is not None or safe_getattr(node, "__suppress_context__") is True:
+        context = _find_soft_limit(context)
     linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), wrapped, cause, context]
     return [exc for exc in linked if safe_isinstance(exc, BaseException)]  # A subclass can override these attributes.
+
+
+def _find_soft_limit(context: Any) -> Any:
+    """Return the soft time limit among an exception and those that were being handled when it was raised, or None."""
+    for _ in range(_MAX_SUPPRESSED):
+        if context is None or qualified_name(type(context)) == SOFT_TIME_LIMIT:
+            return context
+        context = safe_getattr(context, "__context__")
+    return None
 
 
 def _get_last_attempt_error(node: BaseException) -> BaseException | None:

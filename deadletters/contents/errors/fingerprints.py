@@ -48,7 +48,9 @@ _BROKER_KEYS = ("rabbitmq ", "sqs ")
 _INTERRUPTION = re.compile(
     r"""(?:[\w.]+\.)? (?: (?:Soft)?TimeLimitExceeded | JobTimeoutException | Worker(?:Shutdown|Terminate) )
     | greenlet\.GreenletExit | (?:gevent|eventlet)\.timeout\.Timeout | billiard\.exceptions\.Terminated
-    | SystemExit | KeyboardInterrupt | RecursionError | (?:numpy\.[\w.]+Array)?MemoryError""",
+    | dramatiq\.middleware\.shutdown\.Shutdown | java\.lang\.(?:OutOfMemory|StackOverflow)Error
+    | System\.OutOfMemoryException | (?:numpy\.[\w.]+Array)?MemoryError
+    | SystemExit | KeyboardInterrupt | RecursionError""",
     re.VERBOSE,
 )
 """Matches the exceptions that are raised at whichever line happens to be running."""
@@ -142,6 +144,8 @@ def compute_fingerprint(
     message = shown.message
     if interruption := _find_interruption(chain):
         site_parts = value_parts = ["interruption", mask_source(interruption.type), mask_source(message_type)]
+        if interruption.type == "SystemExit" and interruption.message[:1].isalpha():  # The task has given a reason.
+            site_parts.append(normalize_message(mask_text(hide(interruption.message))).key)
         title, message, location = interruption.type.rpartition(".")[2], interruption.message, ""
     return Fingerprint(
         value=custom_value or _hash("\n".join(value_parts)),

@@ -43,6 +43,9 @@ def test_celerys_own_repr_hides_nothing(args):
         ([{"id": number, "tags": [number]} for number in range(500)],),
         ([datetime.now(UTC)] * 100, "next"),
         (b"\xff" * 5_000, "next"),
+        (b"it's" * 5_000, "next"),
+        (b"it's", "é".encode(), b"\xff"),
+        ({None: 1, True: 2, 1.5: 3, "false": 4},),
     ],
 )
 @pytest.mark.parametrize("write", [lambda args: saferepr(args, 1024), lambda args: saferepr(args, 10**6, 0)])
@@ -73,6 +76,8 @@ def test_other_clients_hide_nothing(write):
         ("({'a': {'b': {'c': '***'}}},)", [{"a": {"b": {"c": "blue"}}}]),
         ("({'pin': '***'},)", [{"pin": "pin"}]),
         (["***"], ["blue"]),
+        ("(b'***',)", [b"blue"]),
+        ("(b'***',)", [b"\xff\x00"]),
         *(("('***',)", [value]) for value in (uuid4(), Decimal("9.5"), date(1990, 1, 2), b"blue")),
     ],
     ids=lambda value: type(value).__name__,

@@ -81,6 +81,13 @@ def test_hidden_arguments_are_shown_nowhere(admin_client, call):
     assert not letter.subjects.exists()
 
 
+def test_an_error_does_not_show_the_key_of_a_hidden_dictionary(admin_client):
+    address = f"{VALUE}@shop.example"
+    letter = fail(RemoteWorker(), [{address: 1}], reprs={"argsrepr": "(...)"}, error=f"KeyError: '{address}'")
+
+    assert find_leaks(admin_client, letter, VALUE) == []
+
+
 def test_only_the_part_that_was_hidden_is_masked(admin_client):
     reprs = {"argsrepr": f"('{VALUE}',)", "kwargsrepr": "{}"}
     letter = fail(RemoteWorker(), [VALUE], {"answer": CODE}, reprs=reprs)

@@ -87,6 +87,8 @@ def test_recursion_depth_is_ignored(one: int, other: int) -> None:
         "celery.exceptions.WorkerShutdown",
         "SystemExit: -241",
         "KeyboardInterrupt",
+        "dramatiq.middleware.shutdown.Shutdown",
+        "java.lang.OutOfMemoryError: Java heap space",
         "MemoryError",
         "RecursionError: maximum recursion depth exceeded",
     ],
@@ -102,6 +104,12 @@ def test_an_interruption_has_one_fingerprint_and_title_wherever_it_strikes(error
     ]
 
     assert len({(each.value, each.title) for each in map(get_fingerprint, texts)}) == 1
+
+
+def test_exits_with_different_reasons_have_different_fingerprints() -> None:
+    first, second = (format_error(f"SystemExit: {reason}", HANDLER_FRAME) for reason in ("no config", "disk full"))
+
+    assert get_hash(first) != get_hash(second)
 
 
 def test_a_cancelled_task_has_one_fingerprint() -> None:
