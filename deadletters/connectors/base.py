@@ -90,7 +90,7 @@ class OriginalMessage:
 
     Attributes:
         body: The original value or body. Text is sent as UTF-8.
-        key: Its Kafka key, routing key or message group.
+        key: Its Kafka key, routing key or message group. Defaults to that of the record.
         headers: Its headers or message attributes, as a mapping or as pairs of a name and a value.
         error_message: The error's text.
         error_type: The name of the exception's class.

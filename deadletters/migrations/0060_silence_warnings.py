@@ -19,6 +19,9 @@ UPDATE wh_dead_letters l
    AND NOT origin ? 'unrecoverable_reason' AND (warnings @> '[{{"code": "may_not_return"}}]') IS NOT TRUE
    AND (NOT origin ? 'route'  -- It came from a file.
         OR strpos(warnings::text, 'no room for a token') > 0
+        OR origin ->> 'label' = 'Amazon SQS' AND metadata #>> '{{properties, ApproximateReceiveCount}}' = '1'
+           AND NOT metadata -> 'properties' ? 'DeadLetterQueueSourceArn'
+           AND NOT coalesce(metadata -> 'headers', '{{}}') ?| ARRAY['MT-Reason', 'NServiceBus.FailedQ']
         OR origin ->> 'label' = 'RabbitMQ'
            AND NOT coalesce(metadata -> 'headers', '{{}}') ?| ARRAY[
                'MT-Reason', 'MT-Fault-ExceptionType', 'NServiceBus.FailedQ', 'x-exception-message',

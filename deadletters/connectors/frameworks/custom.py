@@ -18,6 +18,7 @@ from deadletters.common.redelivery import Redelivery, remove_failure_headers
 from deadletters.connectors.base import ConnectorError, ImportedMessage, Likeness, OriginalMessage, RawRecord
 from deadletters.connectors.frameworks.reports import get_number, get_text, parse_number, read_traceback
 from queues.core.outcomes import Terminal
+from queues.masking.documents import mask_json
 
 Pairs = Sequence[tuple[str, Any]]
 
@@ -76,24 +77,27 @@ class Reading:
             message: The connector's result.
             compared: The headers and properties that tell this message from others with the same key and body.
         """
-        if self.is_unread:
-            return replace(message, failure=self.failure, warnings=[UNREAD_WARNING, *message.warnings])
-        if not self.is_custom:
+        if not (self.is_custom or self.is_unread):
             return message
+        warnings = list(message.warnings)
+        if not any(isinstance(each, LetterWarning) and each.code == WarningCode.MAY_NOT_RETURN for each in warnings):
+            warnings.append(MAY_NOT_RETURN_WARNING)
+        if self.is_unread:
+            return replace(message, failure=self.failure, warnings=[UNREAD_WARNING, *warnings])
+        properties = {**message.properties, UNWRAPPED: True} if self.is_unwrapped else {**message.properties}
         failure = self.failure or message.failure
         if self.detail:
             failure = failure or Failure(message="")
             failure = replace(failure, detail={**failure.detail, **self.detail})
-        warnings = list(message.warnings)
-        if not any(isinstance(each, LetterWarning) and each.code == WarningCode.MAY_NOT_RETURN for each in warnings):
-            warnings.append(MAY_NOT_RETURN_WARNING)
+        if secrets := {name: value for name, value in self.detail.items() if _has_secret(name, value)}:
+            properties["detail"] = secrets  # An error hides the secrets of the metadata, but not those of the detail.
         values = sorted(ascii(item) for item in compared.items() if not str(item[0]).startswith(_OWN_PREFIX))
         facts = ascii([message.imported_from, self.consumer_group, self.key, values])
         return replace(
             message,
             failure=failure,
             attempts=self.attempts or message.attempts,
-            properties={**message.properties, UNWRAPPED: True} if self.is_unwrapped else message.properties,
+            properties=properties,
             warnings=warnings,
             likeness=Likeness(sha256(facts.encode() + self.body).hexdigest(), self.origin),
         )
@@ -203,7 +207,7 @@ class CustomFormat:
         _check_fields(original)
         outer = dict(record.headers)
         body = _encode(original.body)
-        key = None if original.key is None else _encode(original.key)
+        key = record.key if original.key is None else _encode(original.key)
         headers = _list_headers(original.headers or ())
         _check_size(original, headers, record)
         if self.needs_text:
@@ -235,6 +239,10 @@ class CustomFormat:
             is_custom=True,
             is_unwrapped=True,
         )
+
+
+def _has_secret(name: str, value: object) -> bool:
+    return bool(mask_json(json.dumps({name: value}, default=repr)).secrets)
 
 
 def _parse_header_names(option: object) -> tuple[dict[str, str], list[str]]:

@@ -199,6 +199,8 @@ class KafkaConnector(BrokerConnector):
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
         )
+        if consumer and reading.origin == consumer.topic:  # A team's code may name this topic for the replay topic too.
+            reading = replace(reading, origin="")
         message = reading.complete(message, kept)
         if recovery:
             message = self._link_to_letter(message, recovery, diagnosis, latest)

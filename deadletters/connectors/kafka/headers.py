@@ -4,6 +4,7 @@ The names are those of Spring's `KafkaHeaders`, Connect's `DeadLetterQueueReport
 for share groups. A name can repeat, and its last value is the latest.
 """
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -97,6 +98,8 @@ def to_readable(value: bytes | None) -> str | bytes | None:
 
 def to_bytes(value: object) -> bytes | None:
     """Return a key or a header's value for the wire. That of a letter from a file can have any type."""
+    if isinstance(value, dict | list | bool):
+        value = json.dumps(value, default=str)
     return value if value is None or isinstance(value, bytes) else str(value).encode(errors="surrogatepass")
 
 

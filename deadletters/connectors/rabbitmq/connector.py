@@ -327,12 +327,11 @@ class RabbitMQConnector(BrokerConnector):
                 try:
                     deliveries = list(islice(iter(partial(session.take, queue), None), count))
                     messages = [self._convert(session, delivery, may_be_stored=False) for delivery in deliveries]
-                    for delivery in deliveries:
-                        if delivery.delivery_count:
-                            self._move_to_end(session, delivery)
+                    moved = sum(self._move_to_end(session, each) for each in deliveries if each.delivery_count)
                 except (OSError, AMQPError) as error:
                     raise ConnectorError(self._describe_queue_error(queue, error)) from error
-            yield Batch(messages=messages)
+            warning = f'{moved} messages are now at the end of "{queue}", so that they do not reach its delivery limit.'
+            yield Batch(messages=messages, warnings=[warning] if moved else [])
 
     def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
         if backlog.remaining is None:

@@ -45,9 +45,10 @@ ASSUMED_MAX_BYTES = 256 * 1024
 
 TOKEN_BYTES = 64
 """The size of the token's attribute, including its name and type."""
-NO_REDRIVE_WARNING = LetterWarning(
+PARKED_WARNING = LetterWarning(
     WarningCode.MAY_NOT_RETURN,
-    "No known redrive policy leads to its dead-letter queue. If this message fails again, it may not return.",
+    "Nothing shows that a redrive policy or a known framework moved this message to the dead-letter queue. If it fails "
+    "again, it may not return.",
 )
 NO_ROOM_WARNINGS = (
     LetterWarning(
@@ -214,8 +215,9 @@ class SQSConnector(BrokerConnector):
             route = route._replace(failed_in="", guess=reported, doubt=doubt)
         route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
         destination, warnings = route.destination, route.warnings
+        is_parked = not self._was_moved(message["Attributes"], contents.report)
         if destination is None:
-            return route, [] if sources else [NO_REDRIVE_WARNING]
+            return route, [PARKED_WARNING] if is_parked or not sources else []
         if len(sources) > 1 and len(self.rules[queue]) == 1:
             text = f'Several queues use "{queue}", so it may not have failed in its destination.'
             warnings.append(LetterWarning(WarningCode.ROUTE, text))
@@ -225,7 +227,17 @@ class SQSConnector(BrokerConnector):
                 "again, it may not return."
             )
             warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
+        elif is_parked:
+            warnings.append(PARKED_WARNING)
         return route, warnings
+
+    def _was_moved(self, system_attributes: Mapping[str, Any], report: Report) -> bool:
+        """Return True if a redrive policy or a framework has dead-lettered a message, and so would again."""
+        if _get_source_queue(system_attributes) or report.is_moved_by_framework:
+            return True
+        # Only AWS names the source queue. For other servers, an earlier receive is the best evidence.
+        is_aws = ".amazonaws.com" in self._get_client().meta.endpoint_url
+        return not is_aws and system_attributes.get("ApproximateReceiveCount", "1") != "1"
 
     def _is_expected(self, name: str, queue: str, list_sources: Callable[[str], list[str]]) -> bool:
         """Return False if only a message's attributes, which any sender can write, link a queue to this one."""

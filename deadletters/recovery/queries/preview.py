@@ -106,7 +106,7 @@ class Order:
 
     def describe(self) -> str:
         if self.has_early_canaries:
-            return _("Oldest first, but the order cannot be kept: letters that may not return get their own canaries.")
+            return _("Oldest first, but the order cannot be kept: a letter that may not return is tried first.")
         if self.unordered > 1:
             return _("Oldest first, but the order cannot be kept: letters without a stream are processed in parallel.")
         return _("Oldest first.")

@@ -134,4 +134,4 @@ def test_preview_says_that_a_canary_that_may_not_return_goes_ahead(memory, opera
 
     response = client.get(reverse("deadletters:run_preview", args=[prepare_run(operator)]))
 
-    assert "canaries" in get_text(response, "[data-order]")
+    assert "cannot be kept" in get_text(response, "[data-order]")

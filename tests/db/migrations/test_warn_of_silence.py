@@ -37,7 +37,8 @@ def add_letter(settings, config=None, **fields):
         ({"headers": {"x-death": [DELAYED, REJECTED]}}, ["may_not_return"]),
         ({"headers": {"x-death": [REJECTED]}}, []),
         ({"headers": {"NServiceBus.FailedQ": "orders"}}, []),
-        ({"label": "Amazon SQS"}, []),
+        ({"label": "Amazon SQS", "properties": {"ApproximateReceiveCount": "4"}}, []),
+        ({"label": "Amazon SQS", "properties": {"ApproximateReceiveCount": "1"}}, ["may_not_return"]),
         (
             {"label": "Amazon SQS", "warnings": [("has_copy", "This message has no room for a token.")]},
             ["has_copy", "may_not_return"],

@@ -219,13 +219,34 @@ def test_identical_failure_is_not_that_of_a_recovery_that_is_still_queued(kafka_
     assert list_states() == [(RecoveryStatus.RECOVERING, 1), (RecoveryStatus.PENDING, 1)]
 
 
-def test_consumer_that_always_names_the_original_topic_reopens_the_letter_by_its_token(kafka_team, lea):
+@pytest.mark.parametrize("keeps_token", [False, True])
+def test_consumer_that_always_names_the_original_topic_reopens_the_letter(kafka_team, lea, keeps_token):
     kafka_team.wrap(origin=kafka_team.origin)
     recover_and_drain(import_from_source()[0], lea)
 
-    kafka_team.wrap(*kafka_team.consume()[0], origin=kafka_team.origin)
+    (sent,) = kafka_team.consume()
+    kafka_team.wrap(*sent if keeps_token else sent.without_ours(), origin=kafka_team.origin)
 
     assert list_states() == [(RecoveryStatus.PENDING, 2)]
+
+
+def test_envelope_without_a_key_has_that_of_its_record(kafka_team, lea):
+    envelope = {"failed": {"body": BODY, "headers": {"flags": {"is_gift": True}}}}
+    kafka_team.source.write(json.dumps(envelope).encode(), KEY.encode(), [], partition=0)
+
+    recover_and_drain(import_from_source()[0], lea)
+
+    assert [sent.without_ours() for sent in kafka_team.consume()] == [(BODY, KEY, {"flags": '{"is_gift": true}'})]
+
+
+def test_error_does_not_show_the_secrets_around_the_message(team):
+    first, second, third = (token_hex() for _ in range(3))
+    outer = {"x-api-key": second, "dlq.password": third}
+    team.wrap(detail={"token": first}, outer=outer, error_message=f"ValueError: {first}, {second} or {third}")
+
+    text = shell.run("show", import_from_source()[0].pk).out
+
+    assert [secret for secret in (first, second, third) if secret in text] == []
 
 
 def test_envelope_that_is_written_twice_has_one_letter(kafka_team):
@@ -259,7 +280,7 @@ def test_letter_of_a_broken_reader_is_sent_only_after_the_fix(team, lea):
     (letter,) = import_from_source()
     assert letter.error_class == "KeyError"
     assert "failed" in json.loads(bytes(letter.envelope_raw))
-    assert "other" in list_codes(letter)
+    assert {"other", "may_not_return"} <= list_codes(letter)
 
     assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.HELD
     assert team.consume() == []
@@ -343,9 +364,10 @@ def test_dry_run_shows_what_was_read_and_leaves_the_message(team):
 def test_dry_runs_do_not_reach_the_delivery_limit_of_a_quorum_queue(rabbit_quorum):
     rabbit_quorum.add_failures(2)
 
-    for _ in range(22):
-        assert shell.run("import", "source", "--dry-run").code == 0
+    results = [shell.run("import", "source", "--dry-run") for _ in range(22)]
 
+    assert {result.code for result in results} == {0}
+    assert any("at the end of" in result.out + result.err for result in results)
     eventually(lambda: len(import_from_source()) == 2, "both messages are imported")
 
 

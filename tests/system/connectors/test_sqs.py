@@ -194,3 +194,13 @@ def test_message_in_a_queue_without_a_redrive_policy_may_not_return(sqs, connect
     (letter,) = import_from_source()
 
     assert [warning.code for warning in letter.get_warning_details()] == ["may_not_return"]
+
+
+@pytest.mark.slow
+def test_parked_message_may_not_return_although_its_destination_has_a_redrive_policy(sqs, connect):
+    sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="{}")
+    connect(sqs, destinations={sqs.dead_letter_queue: sqs.queue})
+
+    (letter,) = import_from_source()
+
+    assert [warning.code for warning in letter.get_warning_details()] == ["may_not_return"]
