@@ -190,8 +190,8 @@ def test_save_updates_only_triage_columns(staff_client, letter):
         save(staff_client, letter, data)
 
     updates = [query["sql"] for query in queries if query["sql"].startswith('UPDATE "wh_dead_letters"')]
-    assert len(updates) == 1
-    assert "message_type" not in updates[0]
+    assert len(updates) == 2  # The second stores the actor.
+    assert "message_type" not in "".join(updates)
 
 
 def test_viewer_cannot_edit(signed_in, letter, group):
