@@ -5,6 +5,7 @@ the text cannot be made again and compared. Instead, a header hides the argument
 other than by the default limits of Celery's `saferepr`.
 """
 
+import ast
 import json
 import re
 from collections.abc import Mapping
@@ -15,6 +16,7 @@ from uuid import UUID
 REPR_HEADERS = {"args": "argsrepr", "kwargs": "kwargsrepr"}
 
 _MAX_LENGTH = 20_000
+_MAX_PARSED_LENGTH = 2_000
 _MAX_DEPTH = 50
 _SHOWN_LEVELS = 3
 _SHOWN_LENGTH = 900
@@ -35,6 +37,31 @@ def find_hiding_reprs(headers: Mapping[str, Any], args: Any, kwargs: Any) -> dic
         for name, values in zip(REPR_HEADERS.values(), (args, kwargs), strict=True)
         if values and headers.get(name) is not None and _Reader(headers[name]).omits(values)
     }
+
+
+def list_shown_arguments(header: Any, values: Any) -> list[int | str]:
+    """Return the positions or keywords of the arguments that a hiding repr shows in full, each in its own place.
+
+    The result is empty unless the repr is a Python expression with the shape of the arguments.
+    """
+    if not isinstance(header, str) or len(header) > _MAX_PARSED_LENGTH:
+        return []
+    if "\\" in header:  # Python would warn of an invalid escape.
+        return []
+    try:
+        texts = _split_repr(ast.parse(header, mode="eval").body, values)
+    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        return []
+    return [key for key, text in texts.items() if _Reader(text).find(values[key], level=1)]
+
+
+def _split_repr(node: ast.expr, values: Any) -> dict[int | str, str]:
+    if isinstance(node, ast.Tuple | ast.List) and isinstance(values, list) and len(node.elts) == len(values):
+        return dict(enumerate(map(ast.unparse, node.elts)))
+    if isinstance(node, ast.Dict) and isinstance(values, dict):
+        pairs = ((getattr(key, "value", None), value) for key, value in zip(node.keys, node.values, strict=True))
+        return {key: ast.unparse(value) for key, value in pairs if isinstance(key, str) and key in values}
+    return {}
 
 
 class _Reader:

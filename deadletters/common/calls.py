@@ -21,7 +21,9 @@ BUILD_SEPARATOR = ";;"
 UNREGISTERED = f"{BUILD_SEPARATOR}?"
 """Masks the positional strings that have no name. Must match `deadletters_get_later_parameters`."""
 HIDDEN = f"{BUILD_SEPARATOR}!"
-"""Precedes the metadata's `hidden_arguments`: "args", "kwargs" or both, which the sender has hidden from logs."""
+"""Precedes the metadata's `hidden_arguments`: "args", "kwargs" or both, which the sender has hidden from logs. Any
+exceptions follow, as in "args kwargs args:0 kwargs:order_id"."""
+MAX_HIDDEN_LENGTH = 1_000
 _MAX_NAME_LENGTH = 100
 _LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
 _QUOTED_ARGUMENTS = re.compile(r"(Can\\*'t retry .{1,300}?\]) args:.*", re.DOTALL)

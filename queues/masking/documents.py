@@ -8,7 +8,7 @@ limits are counts rather than seconds, so every process gets the same result.
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
@@ -196,7 +196,7 @@ class _Walker:
             self.masks_unnamed = parameters.endswith(UNREGISTERED)
             if self.masks_unnamed:
                 self.mark_unnamed(call, parameters)
-            self.mark_hidden(call, parameters.partition(HIDDEN)[2].partition(BUILD_SEPARATOR)[0].split())
+            self.mark_hidden(call, set(parameters.partition(HIDDEN)[2].partition(BUILD_SEPARATOR)[0].split()))
             for text in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS + 1):
                 self.mark_arguments(call, text)
                 for task, names in get_linked_parameters(text).items():
@@ -226,12 +226,13 @@ class _Walker:
             if name in secret_names:
                 self.secret_arguments.setdefault(id(part), (part, set()))[1].add(key)
 
-    def mark_hidden(self, call: Sequence[tuple[Any, Any]], members: Sequence[str]) -> None:
-        """Mark every argument in those `members` of a call that its sender has hidden: "args", "kwargs" or both."""
+    def mark_hidden(self, call: Sequence[tuple[Any, Any]], members: Collection[str]) -> None:
+        """Mark the arguments of a call that its sender has hidden. `members` has the words that follow `HIDDEN`."""
         for member, part in call:
             if member in members:
                 keys = range(len(part)) if type(part) in (list, tuple) else dict(_get_pairs(part))
-                self.secret_arguments.setdefault(id(part), (part, set()))[1].update(keys)
+                hidden = (key for key in keys if f"{member}:{key}" not in members)
+                self.secret_arguments.setdefault(id(part), (part, set()))[1].update(hidden)
 
     def mark_hidden_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
         """If an object is a Celery signature, mark the arguments for which its options have a repr."""

@@ -19,8 +19,8 @@ from deadletters.client.messaging.messages import (
     remove_reprs,
 )
 from deadletters.common import typed_json
-from deadletters.common.argument_reprs import REPR_HEADERS, find_hiding_reprs
-from deadletters.common.calls import HIDDEN, get_parameters
+from deadletters.common.argument_reprs import REPR_HEADERS, find_hiding_reprs, list_shown_arguments
+from deadletters.common.calls import HIDDEN, MAX_HIDDEN_LENGTH, get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.failures.reasons import SourceReason
@@ -172,7 +172,7 @@ class RowBuilder:
             headers = remove_reprs(headers, kept=[REPR_HEADERS[part] for part in hidden])
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         if hidden:
-            metadata["hidden_arguments"] = " ".join(hidden)
+            metadata["hidden_arguments"] = _describe_hidden(arrival, hidden)
         if parameters := get_parameters({"parameters": message.parameters}):
             metadata["parameters"] = parameters
         failure_columns = self.describe_failure(arrival, letter, metadata, worker_view)
@@ -268,13 +268,14 @@ class RowBuilder:
         text = worker_view or body.decode(errors="replace")
         if text.startswith(("{", "[")) and "argsrepr" not in text + metadata and not mentions_secret(text + metadata):
             return None
+        hidden = _describe_hidden(arrival, _list_hidden(arrival))
         payload = mask_payload(
             body,
             source=self.connector.name,
             message_type=self.get_type(message),
             metadata=metadata,
             worker_view=worker_view,
-            parameters=get_parameters({"parameters": message.parameters}) + HIDDEN + " ".join(_list_hidden(arrival)),
+            parameters=get_parameters({"parameters": message.parameters}) + HIDDEN + hidden,
         )
         return Secrets(payload, mask_column(metadata))
 
@@ -330,6 +331,17 @@ def _list_hidden(arrival: Arrival) -> list[str]:
     reprs = REPR_HEADERS.values() if is_compared else find_hiding_reprs(message.headers, task.args, task.kwargs)
     headers = remove_reprs(message.headers, kept=reprs)
     return [part for part, name in REPR_HEADERS.items() if headers.get(name) is not None]
+
+
+def _describe_hidden(arrival: Arrival, parts: list[str]) -> str:
+    """Return the `hidden_arguments` of a task with these hidden parts. See `HIDDEN`."""
+    text = " ".join(parts)
+    for part in parts:
+        for key in list_shown_arguments(arrival.message.headers[REPR_HEADERS[part]], getattr(arrival.task, part)):
+            word = f" {part}:{key}"
+            if (isinstance(key, int) or key.isidentifier()) and len(text + word) <= MAX_HIDDEN_LENGTH:
+                text += word
+    return text
 
 
 def _is_periodic(arrival: Arrival) -> bool:

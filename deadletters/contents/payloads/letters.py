@@ -33,7 +33,7 @@ from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Concat, Greatest, Left, Substr
 from psycopg import errors
 
-from deadletters.common.calls import BUILD_SEPARATOR, HIDDEN, MAX_PARAMETERS_LENGTH, UNREGISTERED
+from deadletters.common.calls import BUILD_SEPARATOR, HIDDEN, MAX_HIDDEN_LENGTH, MAX_PARAMETERS_LENGTH, UNREGISTERED
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.contents.payloads.decoders import describe_decoders
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
@@ -76,7 +76,7 @@ _LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", outp
 _MAY_HAVE_LATER = (
     Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
 )
-_HIDDEN = Concat(Value(HIDDEN), Left(KT("metadata__hidden_arguments"), 20), output_field=TextField())
+_HIDDEN = Concat(Value(HIDDEN), Left(KT("metadata__hidden_arguments"), MAX_HIDDEN_LENGTH), output_field=TextField())
 LETTER_PARAMETERS = Concat(
     PARAMETERS,
     Case(When(metadata__has_key="hidden_arguments", then=_HIDDEN)),

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from psycopg.sql import Literal
 
+from deadletters.common.calls import MAX_HIDDEN_LENGTH
 from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REASONS
 from deadletters.lifecycle import rules
 from deadletters.models import Decision, Disposition, RecoveryStatus
@@ -93,6 +94,7 @@ CONSTANTS = {
     "worker_timeout": f"interval '{WORKER_TIMEOUT.total_seconds():g} seconds'",
     "lost_worker_reasons": _render_values(LOST_WORKER_REASONS),
     "expiry_reasons": _render_values(EXPIRY_REASONS),
+    "max_hidden_length": str(MAX_HIDDEN_LENGTH),
     "transitions": _render_rows(
         (row.event, status, row.to_status) for row in rules.TRANSITIONS for status in row.from_statuses
     ),

@@ -3,7 +3,7 @@
 import json
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from celery.utils.saferepr import saferepr
@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from kombu.utils.json import dumps, loads
 
-from deadletters.common.argument_reprs import find_hiding_reprs
+from deadletters.common.argument_reprs import find_hiding_reprs, list_shown_arguments
 
 TEXTS = st.text() | st.builds(lambda text, times: text * times, st.text("ab '\n", max_size=9), st.integers(0, 400))
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.uuids() | st.decimals() | st.dates() | TEXTS
@@ -84,3 +84,20 @@ def test_other_clients_hide_nothing(write):
 )
 def test_a_repr_that_leaves_out_a_value_hides(text, args):
     assert is_hiding(text, args)
+
+
+@pytest.mark.parametrize(
+    ("text", "values", "shown"),
+    [
+        ("('***', 21)", [1, 21], [1]),
+        ("('blue', '***')", ["red", "blue"], []),
+        ("(7,)", [7, 7], []),
+        ("({'id': 7, 'pin': '***'}, None)", [{"id": 7, "pin": 1234}, None], [1]),
+        (f"(UUID('{UUID(int=7)}'), hidden)", [UUID(int=7), "blue"], [0]),
+        ("{'card': '**** 5678', 'id': 7, 'other': 1, **rest}", {"id": 7, "card": "1234 5678"}, ["id"]),
+        *((text, [7, "blue"], []) for text in ("(7, <hidden>)", "(7, '\\*')", "(" * 1_000, "-" * 1_999 + "1", "\0", 7)),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_only_an_argument_that_is_shown_in_its_own_place_stays_visible(text, values, shown):
+    assert list_shown_arguments(text, json.loads(dumps(values))) == shown

@@ -10,6 +10,7 @@ from django.urls import reverse
 from deadletters.base.filters.selection import Letters
 from deadletters.client.messaging.messages import restart_task
 from deadletters.connectors.importing.storage import store_messages
+from deadletters.erasure.services import erase_subject
 from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, RecoveryRun, SubjectRule
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -79,6 +80,24 @@ def test_hidden_arguments_are_shown_nowhere(admin_client, call):
 
     assert find_leaks(admin_client, letter, VALUE) == []
     assert not letter.subjects.exists()
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        {"args": ["u-7", VALUE], "reprs": {"argsrepr": "('u-7', '***')"}},
+        {"kwargs": {"answer": VALUE, "user_id": "u-7"}, "reprs": {"kwargsrepr": "{'user_id': 'u-7'}"}},
+    ],
+)
+def test_an_id_that_the_repr_shows_is_still_a_subject_and_is_erased(admin_client, admin_user, call):
+    SubjectRule.objects.create(subject_type="user", expression="args[0] || kwargs.user_id")
+    letter = fail(RemoteWorker(), **call, error=f"shop.Rejected: No user {VALUE}")
+    assert find_leaks(admin_client, letter, VALUE) == []
+    assert get_url("letter_detail", letter) in find_leaks(admin_client, letter, "u-7")
+
+    erase_subject(user=admin_user, subject_type="user", subject_id="u-7", reason="request")
+
+    assert not DeadLetter.objects.exists()
 
 
 def test_an_error_does_not_show_the_key_of_a_hidden_dictionary(admin_client):

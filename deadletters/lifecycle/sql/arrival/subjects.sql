@@ -36,7 +36,7 @@ BEGIN
            SELECT coalesce(substr(l.envelope_raw, 1, p_length), convert_to(
                       deadletters_json_start(coalesce(l.envelope -> 'event_data', l.envelope), p_length), 'UTF8')),
                   deadletters_json_start(l.metadata, p_length),
-                  concat(left(l.metadata ->> 'parameters', p_length), ';;!' || left(l.metadata ->> 'hidden_arguments', 20),
+                  concat(left(l.metadata ->> 'parameters', p_length), ';;!' || left(l.metadata ->> 'hidden_arguments', {{max_hidden_length}}),
                          CASE WHEN l.recoveries_total > 0 OR l.occurrence_count > 1 OR l.source_reason = 'unregistered_task'
                               THEN deadletters_get_later_parameters(l.dead_letter_id) END),
                   CASE WHEN l.envelope_raw IS NOT NULL THEN left(l.envelope ->> 'decoded', p_length) END
