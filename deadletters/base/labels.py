@@ -84,6 +84,7 @@ _OTHER_CODES = {
     gettext_noop("unknown task"),
     gettext_noop("unreadable"),
     gettext_noop("imported"),
+    gettext_noop("expired"),
     gettext_noop("operator"),
     # Failure reasons
     gettext_noop("transport not ready"),

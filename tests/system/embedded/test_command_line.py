@@ -393,7 +393,7 @@ def test_servers_run_as_current_unprivileged_user(shared_tmp: Path) -> None:
     code = (
         "import os, sys, runpy\n"
         "import deadletters.standalone.__main__ as command\n"
-        "import deadletters.standalone.run, deadletters.standalone.with_services\n"
+        "from deadletters.standalone import backups, commands, run, with_services\n"
         "command.EXTRA_MODULES = ()\n"
         "import encodings.idna, psycopg, redis, psycopg._conninfo_attempts\n"
         "os.setgroups([]); os.setgid(65534); os.setuid(65534)\n"
