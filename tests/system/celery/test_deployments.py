@@ -162,7 +162,8 @@ def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy
         skip_or_fail("This test needs the Git history")
     with ZipFile(archive) as files:
         files.extractall(old)
-    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"})
+    old_options = {"logged_errors": None, "fail_on_logged_exception": True}
+    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"}, **old_options)
     fail(deployment, ["original", "inserted", "renamed"])
     deployment.fix()
     recover(deployment, user, ["original"])

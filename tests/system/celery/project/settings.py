@@ -31,6 +31,7 @@ CAPTURE_OPTIONS["logged_errors"] = {"mail.*": "all", "catch*": "none", "call_eag
 if SETUP.is_remote:
     CAPTURE_OPTIONS["allow_pickle"] = True
 CAPTURE_OPTIONS |= {name: value for name, value in PROJECT["changes"].items() if name.islower()}
+CAPTURE_OPTIONS = {name: value for name, value in CAPTURE_OPTIONS.items() if value is not None}
 
 if SETUP.is_remote:
     # Importing these now fails, as it does where only the client is installed.
