@@ -230,7 +230,7 @@ def create_history() -> int:
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
-    _count_runs(now)
+    _count_runs(database_now())  # A death has the time of its report, which may be in the next hour.
 
     # Otherwise the schedule would recover most of the history as soon as the demo starts.
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
