@@ -199,9 +199,7 @@ class KafkaConnector(BrokerConnector):
             imported_from=topic,
             warnings=[*route.warnings, *warnings],
         )
-        if consumer and reading.origin == consumer.topic:  # A team's code may name this topic for the replay topic too.
-            reading = replace(reading, origin="")
-        message = reading.complete(message, kept)
+        message = _drop_usual_origin(reading, consumer).complete(message, kept)
         if recovery:
             message = self._link_to_letter(message, recovery, diagnosis, latest)
         if diagnosis.is_reference:
@@ -388,6 +386,11 @@ def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
                 case [str(identity), str(message_type), str(topic), str(key_digest)]:
                     return _Recovery(identity, message_type, topic, key_digest)
     return None
+
+
+def _drop_usual_origin(reading: Reading, consumer: ListedConsumer | None) -> Reading:
+    """Forget an origin that cannot rule out a recovery: a team's code may name its topic for the replay topic too."""
+    return replace(reading, origin="") if consumer and reading.origin == consumer.topic else reading
 
 
 def _describe_order(names: Sequence[str], kept: Mapping[str, Any]) -> dict[str, list[str]]:

@@ -143,9 +143,7 @@ def compute_fingerprint(
     title = _build_title(shown, code, shown_codes, invalid_fields[0]) or _describe_cause(cause, reason)
     message = shown.message
     if interruption := _find_interruption(chain):
-        site_parts = value_parts = ["interruption", mask_source(interruption.type), mask_source(message_type)]
-        if interruption.type == "SystemExit" and interruption.message[:1].isalpha():  # The task has given a reason.
-            site_parts.append(normalize_message(mask_text(hide(interruption.message))).key)
+        site_parts = value_parts = _list_interruption_parts(interruption, message_type, hide)
         title, message, location = interruption.type.rpartition(".")[2], interruption.message, ""
     return Fingerprint(
         value=custom_value or _hash("\n".join(value_parts)),
@@ -191,6 +189,13 @@ def _find_interruption(chain: Sequence[ParsedException]) -> ParsedException | No
     if chain[0].type in _CANCELLATIONS:
         return chain[0]
     return next((exception for exception in chain if _INTERRUPTION.fullmatch(exception.type)), None)
+
+
+def _list_interruption_parts(interruption: ParsedException, message_type: str, hide: Callable[[str], str]) -> list[str]:
+    parts = ["interruption", mask_source(interruption.type), mask_source(message_type)]
+    if interruption.type == "SystemExit" and interruption.message[:1].isalpha():  # The task has given a reason.
+        parts.append(normalize_message(mask_text(hide(interruption.message))).key)
+    return parts
 
 
 def _list_site_parts(
