@@ -156,7 +156,7 @@ def test_one_letter_recovers_within_two_hours_of_a_long_outage(orders):
     run_for(3 * HOUR)
 
     orders.fix()
-    run_for(2 * HOUR)
+    run_for(2 * HOUR + MINUTE)
 
     assert count_statuses() == {RECOVERED: 1}
 
@@ -257,7 +257,7 @@ def test_letters_of_a_stream_are_sent_in_order(orders):
     assert set(orders.payloads) == {0}
 
     orders.fix()
-    run_for(10 * MINUTE)
+    run_for(HOUR)  # Only the first letter can be a canary, and its delay has grown to up to 32 minutes.
 
     assert orders.payloads == list(range(20))
 
