@@ -114,8 +114,12 @@ class Session:
         (handler_committed,) = row
         return bool(handler_committed == "on")
 
-    def check_transaction(self, *, is_shared: bool) -> None:
+    def check_transaction(self, *, is_shared: bool, query: str | None = None) -> Any:
         """Verify that an atomic handler left its transaction intact, and undo its SET statements.
+
+        Args:
+            is_shared: Other messages may join the transaction.
+            query: Follows in the same round trip, and its first value is returned. After an error, roll it back.
 
         Raises:
             TransactionMisuse: The handler closed the connection.
@@ -130,11 +134,16 @@ class Session:
         else:
             # Deferred triggers must still see the handler's SET LOCAL values.
             statements += ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
+        if not _in_transaction(self.connection):  # The query would be committed.
+            query = None
         with self.connection.cursor() as cursor:
-            cursor.execute("; ".join(statements))
+            cursor.execute("; ".join([*statements, query] if query else statements))
             (in_delivery,) = cursor.fetchone()
             if in_delivery != "on":
                 raise Terminal(TransactionMisuse("The handler ended its transaction. Register it with atomic=False."))
+            while query and cursor.nextset():
+                pass
+            return cursor.fetchone()[0] if query else None
 
     def check_no_transaction(self) -> None:
         """Raise TransactionMisuse if a handler left a transaction open, so that its writes are not committed."""

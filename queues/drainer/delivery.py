@@ -210,6 +210,7 @@ class Result:
         timeout: The error message, if the attempt exceeded its time limit.
         may_be_outage: The attempt lost a database connection or timed out. Only the drain loop can tell whether that
             was an outage or the message's own doing.
+        is_deleted: The handler's transaction, which is still open, has already deleted the successful message.
     """
 
     delivery: Delivery
@@ -225,6 +226,7 @@ class Result:
     suspect: bool = False
     timeout: str | None = None
     may_be_outage: bool = False
+    is_deleted: bool = False
 
     @property
     def blocks_stream(self) -> bool:

@@ -179,12 +179,21 @@ class JobRunner:
             with transaction.atomic() if is_shared else nullcontext():
                 result = self.call_handler(delivery)
                 if result.kind is OutcomeKind.SUCCESS:
-                    self.session.check_transaction(is_shared=is_shared)
+                    self.check_transaction(result, is_shared=is_shared)
         except BaseException as error:  # SystemExit from a handler is a failure like any other.
             result = self.fail(delivery, error)
         finally:
             delivery.deadline = None
         return result
+
+    def check_transaction(self, success: Result, *, is_shared: bool) -> None:
+        """Verify a handler's transaction. The same round trip deletes the message, if nothing has to precede that."""
+        row, query = success.delivery.row, None
+        if not is_shared and row.dead_letter_id is None:  # A letter is locked before its message.
+            stream_ids = [row.stream_id] if row.stream_id else []
+            query = success.delivery.lease.build_record_sql([row.message_id], [], stream_ids)
+        # If the lease was lost, `record.write` finds that too, and reports it.
+        success.is_deleted = bool(self.session.check_transaction(is_shared=is_shared, query=query))
 
     def fail(self, delivery: Delivery, error: BaseException) -> Result:
         """Return the result of a failed attempt. The caller clears the deadline once it has let go of the error.

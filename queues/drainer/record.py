@@ -39,7 +39,8 @@ def write(results: Sequence[Result]) -> None:
     if store and (letter_ids := sorted(row.dead_letter_id for row in rows if row.dead_letter_id)):
         store.lock(letter_ids)
     stream_ids = {row.stream_id for row in rows if row.stream_id}
-    lease.lock_streams(stream_ids)
+    if any(result.kind is not OutcomeKind.SUCCESS for result in results):  # Otherwise `lease.record` comes first.
+        lease.lock_streams(stream_ids)
 
     # This comes first, because what becomes of a letter depends on whether its message may have been sent.
     recoveries = [_describe_recovery(result) for result in results if result.delivery.row.dead_letter_id]
@@ -47,9 +48,9 @@ def write(results: Sequence[Result]) -> None:
         store.settle(unconfirmed)
 
     succeeded, retries = [], []
-    for result, row in zip(results, rows, strict=True):
+    for result in (each for each in results if not each.is_deleted):
         if result.kind is OutcomeKind.SUCCESS:
-            succeeded.append(row.message_id)
+            succeeded.append(result.delivery.row.message_id)
         elif result.cause and store:
             _move_to_dead_letters(store, result)
         else:

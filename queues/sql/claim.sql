@@ -303,13 +303,15 @@ $$;
 
 -- Locks those of p_streams that are held under the lease, in ID order, and returns them.
 CREATE FUNCTION queues_lock_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS uuid[]
-LANGUAGE sql{{planned}} AS $$
-    SELECT ARRAY(
-        SELECT s.stream_id FROM wh_streams s
-         WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.lease_token = p_token
-         ORDER BY s.stream_id
-           FOR UPDATE)
-$$;
+LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT s.stream_id FROM (SELECT DISTINCT id FROM unnest(p_streams) AS id ORDER BY id) wanted
+         CROSS JOIN LATERAL (
+               SELECT s.stream_id FROM wh_streams s
+                WHERE s.queue = p_queue AND s.stream_id = wanted.id AND s.lease_token = p_token
+                  FOR UPDATE) s);
+END $$;
 
 -- Releases messages and streams without counting an attempt. Those that are no longer held are left unchanged.
 -- Locks: streams, then messages.

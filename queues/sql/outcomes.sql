@@ -11,7 +11,7 @@
 -- Locks: messages.
 CREATE FUNCTION queues_record_{{work}}(
     p_succeeded uuid[], p_retries jsonb, p_token uuid DEFAULT NULL, p_streams uuid[] DEFAULT NULL
-) RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
+) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_deleted integer := 0;
     v_updated integer := 0;

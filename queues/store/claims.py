@@ -13,6 +13,8 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from psycopg.sql import quote
+
 from queues.conf import conf
 from queues.core.dead_letters import MessageIdentity
 from queues.core.exceptions import LeaseLost
@@ -164,16 +166,27 @@ class Lease:
             raise LeaseLost
 
     def record(self, *, succeeded: list[UUID], retries: list[dict[str, Any]], stream_ids: Collection[UUID]) -> None:
-        """Delete successful messages and update those that will be retried. Their streams must be locked.
+        """Lock the streams, delete successful messages, and update those that will be retried.
 
         Raises:
             LeaseLost: At least one message is no longer held. The caller must roll back.
         """
-        if expected := len(succeeded) + len(retries):
-            statement = f"SELECT queues_record_{self.queue.source}(%s, %s, %s, %s)"
-            params = [uuid_array(succeeded), json.dumps(retries), self.token, uuid_array(stream_ids)]
-            if fetch_value(statement, params) != expected:
-                raise LeaseLost
+        expected = len(succeeded) + len(retries)
+        if expected and fetch_value(self.build_record_sql(succeeded, retries, stream_ids)) != expected:
+            raise LeaseLost
+
+    def build_record_sql(
+        self, succeeded: list[UUID], retries: list[dict[str, Any]], stream_ids: Collection[UUID]
+    ) -> str:
+        """Return the query of `record`, which counts the messages that it has written.
+
+        It has no parameters, so it can share a round trip with other statements.
+        """
+        source, token, streams = self.queue.source, f"'{self.token}'", "NULL"
+        if stream_ids:
+            streams = f"queues_lock_streams_{source}({quote(self.queue.name)}, {token}, '{uuid_array(stream_ids)}')"
+        changes = quote(json.dumps(retries)) if retries else "'[]'"
+        return f"SELECT queues_record_{source}('{uuid_array(succeeded)}', {changes}, {token}, {streams})"
 
     def renew(self, rows: Collection[ClaimedMessage]) -> int:
         """Extend the lease on messages by LEASE_SECONDS. Return the number of messages and streams renewed."""

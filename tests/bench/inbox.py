@@ -85,8 +85,8 @@ def inbox_write(bench: Bench) -> None:
         "Celery solo": partial(drain_celery, "solo"),
     }
     rates = bench.measure("messages/s", {name: partial(verified, drain) for name, drain in cases.items()})
-    for peer in ("procrastinate", "Celery prefork", "Celery solo"):
-        bench.check(f"default / {peer}", rates["default"] / rates[peer], at_least=1)
+    for peer, target in {"procrastinate": 1, "Celery prefork": 1.1, "Celery solo": 1}.items():
+        bench.check(f"default / {peer}", rates["default"] / rates[peer], at_least=target)
     bench.check("batch_commit / default", rates["batch_commit"] / rates["default"], at_least=2)
 
 

@@ -80,7 +80,7 @@ def apply_events(case: str) -> None:
     if case == PLAIN_LOOP:
         for event in StoredEvent.objects.order_by("position").iterator():
             with transaction.atomic():
-                update_total(build_message(event))
+                update_total(build_message(event, EVENT_TYPE))
     else:
         projects(case, EVENT_TYPE, independent_streams=case == "independent")(update_total)
         subscribe()

@@ -282,6 +282,18 @@ def test_deferred_constraint_fails_only_its_message(effects):
     assert effects() == ["1", "0", "2"]
 
 
+def test_handler_that_commits_and_turns_on_autocommit_gets_a_letter():
+    @handles("test.N")
+    def handler(message):
+        connection.connection.commit()
+        connection.connection.autocommit = True
+
+    send_numbers(1)
+    drain_threaded()
+
+    assert "The handler ended its transaction" in DeadLetter.objects.get().error_text
+
+
 def test_failing_commit_callback_does_not_repeat_the_handler():
     handles("test.N")(lambda message: transaction.on_commit(lambda: 1 / message.payload))
     send_numbers(2)
