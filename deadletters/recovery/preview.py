@@ -165,13 +165,13 @@ def build_preview(run_id: UUID) -> Preview:
     """Summarise a run's waiting letters. Changes nothing, and each section has its own timeout."""
     now = database_now()
     type_counts = _load(queries.count_by_type, run_id)
-    errors = _load(queries.count_by_error, run_id)
+    errors, ages = _load(queries.summarize_failures, run_id, now) or (None, None)
     run_risks = list(_find_risks(run_id, type_counts or (), errors, now))
     has_refusals = any(risk.key == "refused" for risk in run_risks)
     return Preview(
         breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
         errors=errors,
-        ages=_load(queries.summarize_ages, run_id, now),
+        ages=ages,
         order=_load(queries.summarize_order, run_id),
         identical_calls=_load(queries.count_identical_calls, run_id),
         unsendable=_load(queries.count_unsendable, run_id),

@@ -1,5 +1,6 @@
 """Aggregates over the first `MAX_ITEMS` waiting letters of a run."""
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -132,60 +133,57 @@ def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
     """Count letters by source, type and target, largest count first."""
     sql = f"""
         SELECT l.source_table AS source, left(l.message_type, 500) AS type,
-               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500) AS target, count(*)
-          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500) AS target, sum(l.count)::bigint AS count
+          FROM (SELECT source_table, message_type, destination, perspective_name, count(*)
+                  FROM items JOIN wh_dead_letters USING (dead_letter_id) GROUP BY 1, 2, 3, 4) l
          GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(limit)s
     """  # noqa: S608 - built from constants
     return [TypeCount(**row._asdict()) for row in query_items(sql, run_id, limit=MAX_TYPE_COUNTS)]
 
 
-def count_by_error(run_id: UUID) -> Sequence[ErrorCount]:
-    """Count letters by fingerprint, largest count first."""
+def summarize_failures(run_id: UUID, now: datetime) -> tuple[Sequence[ErrorCount], AgeSummary]:
+    """Count letters by fingerprint, largest count first, and by the time since they were dead-lettered."""
+    labels = [_("under 1 hour"), _("under 1 day"), _("under 7 days"), _("under 30 days"), _("older")]
+    bounds = [timedelta(hours=1), timedelta(days=1), timedelta(days=7), timedelta(days=30)]
     sql = """
-        SELECT l.error_fingerprint AS fingerprint, count(*),
+        SELECT l.error_fingerprint AS fingerprint, l.error_fingerprint_version AS version,
+               width_bucket(%(now)s - l.dead_lettered_at, %(bounds)s::interval[]) AS bucket, count(*) AS letters,
+               min(l.dead_lettered_at) AS oldest, max(l.dead_lettered_at) AS newest,
                (SELECT d.dead_lettered_at FROM wh_dead_letters d
                  WHERE d.error_fingerprint = l.error_fingerprint AND d.dead_lettered_at IS NOT NULL
                    AND d.error_fingerprint_version = l.error_fingerprint_version
                  ORDER BY 1 DESC LIMIT 1) AS last_failed_at
-          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.error_fingerprint IS NOT NULL GROUP BY 1, l.error_fingerprint_version ORDER BY 2 DESC, 1
-    """
-    return [ErrorCount(**row._asdict()) for row in query_items(sql, run_id)]
-
-
-def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
-    """Count letters by the time since they were dead-lettered."""
-    labels = [_("under 1 hour"), _("under 1 day"), _("under 7 days"), _("under 30 days"), _("older")]
-    bounds = [timedelta(hours=1), timedelta(days=1), timedelta(days=7), timedelta(days=30)]
-    sql = """
-        SELECT width_bucket(%(now)s - l.dead_lettered_at, %(bounds)s::interval[]), count(*),
-               min(l.dead_lettered_at), max(l.dead_lettered_at)
-          FROM items JOIN wh_dead_letters l USING (dead_letter_id) GROUP BY 1
+          FROM items JOIN wh_dead_letters l USING (dead_letter_id) GROUP BY 1, 2, 3 ORDER BY 1
     """
     rows = query_items(sql, run_id, now=now, bounds=bounds)
-    counts = {bucket: count for bucket, count, _oldest, _newest in rows}
-    times = [time for _bucket, _count, oldest, newest in rows for time in (oldest, newest)]
-    return AgeSummary(
-        buckets=[(label, counts.get(bucket, 0)) for bucket, label in enumerate(labels)],
-        oldest=min(times, default=None),
-        newest=max(times, default=None),
+    by_error: Counter[tuple[str, int, datetime | None]] = Counter()
+    by_age: Counter[int] = Counter()
+    for row in rows:
+        by_age[row.bucket] += row.letters
+        if row.fingerprint is not None:
+            by_error[row.fingerprint, row.version, row.last_failed_at] += row.letters
+    errors = [ErrorCount(fingerprint, count, last) for (fingerprint, _version, last), count in by_error.most_common()]
+    return errors, AgeSummary(
+        buckets=[(label, by_age[bucket]) for bucket, label in enumerate(labels)],
+        oldest=min((row.oldest for row in rows), default=None),
+        newest=max((row.newest for row in rows), default=None),
     )
 
 
 def summarize_order(run_id: UUID) -> Order:
     """Count the streams, and find the letters that `store.mark_canaries` or their destination would reorder."""
     sql = f"""
-        , letters AS MATERIALIZED (
-            SELECT l.stream_id, {DESTINATION_SQL} AS destination, {KEEPS_ORDER_SQL} AS keeps_order,
-                   {MAY_NOT_RETURN_SQL} AS may_not_return
+        , destinations AS MATERIALIZED (
+            SELECT count(*) FILTER (WHERE items.stream_id IS NULL) AS without_stream,
+                   bool_or({MAY_NOT_RETURN_SQL}) AND NOT bool_and({MAY_NOT_RETURN_SQL}) AS has_early_canaries
               FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+             WHERE {KEEPS_ORDER_SQL} GROUP BY {DESTINATION_SQL}
         )
         SELECT count(DISTINCT stream_id) AS streams,
-               count(*) FILTER (WHERE stream_id IS NULL AND NOT keeps_order) AS unordered,
-               EXISTS (SELECT FROM letters WHERE keeps_order
-                        GROUP BY destination HAVING bool_or(may_not_return) AND NOT bool_and(may_not_return)
-                      ) AS has_early_canaries
-          FROM letters
+               count(*) - count(stream_id)
+               - (SELECT coalesce(sum(without_stream), 0)::bigint FROM destinations) AS unordered,
+               EXISTS (SELECT FROM destinations WHERE has_early_canaries) AS has_early_canaries
+          FROM items
     """  # noqa: S608 - built from constants
     return Order(**query_items(sql, run_id, ordered_sources=list_ordered_sources())[0]._asdict())
 

@@ -35,6 +35,14 @@ from queues.models import CircuitState, Destination
 RECENT_FAILURE_AGE = timedelta(minutes=5)
 MAX_NAMES = 20
 
+# A payload that fits in its row is quicker to read than the letter's search entry.
+_IS_UNNAMED_SQL = """
+coalesce(CASE WHEN l.envelope_bytes > 2000 OR pg_column_size(l.metadata) > 2000 THEN (
+              SELECT e.has_unnamed_arguments FROM deadletters_search_entries e
+               WHERE e.dead_letter_id = l.dead_letter_id) END,
+         deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope))
+"""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Affected:
@@ -50,17 +58,18 @@ class _Lane(NamedTuple):
 
 
 def find_handled_before(run_id: UUID) -> Affected:
-    """Find letters whose message has already been handled, published or received."""
+    """Find letters whose message has already been handled, published or received. Only built-in queues know."""
     sql = """
         SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.source_table = 'wh_outbox' AND l.source_row->>'published_at' IS NOT NULL
-            OR l.source_table = 'broker'
-               AND EXISTS (SELECT FROM wh_message_deduplication s WHERE s.message_id = l.source_id)
-            OR EXISTS (SELECT FROM delivery_log d
-                        WHERE d.message_id = l.source_id AND d.outcome = 'success'
-                          AND d.source = CASE l.source_table WHEN 'broker' THEN 'wh_inbox' ELSE l.source_table END)
+         WHERE l.source_table = ANY (%(sources)s) AND (
+               l.source_table = 'wh_outbox' AND l.source_row->>'published_at' IS NOT NULL
+               OR l.source_table = 'broker'
+                  AND EXISTS (SELECT FROM wh_message_deduplication s WHERE s.message_id = l.source_id)
+               OR EXISTS (SELECT FROM delivery_log d
+                           WHERE d.message_id = l.source_id AND d.outcome = 'success'
+                             AND d.source = CASE l.source_table WHEN 'broker' THEN 'wh_inbox' ELSE l.source_table END))
     """
-    return Affected(count=query_items(sql, run_id)[0].count)
+    return Affected(count=query_items(sql, run_id, sources=[INBOX, OUTBOX, PERSPECTIVES, BROKER])[0].count)
 
 
 def find_overtaken(run_id: UUID) -> Affected:
@@ -124,14 +133,11 @@ def find_expected(run_id: UUID) -> Affected:
 def find_task_risks(run_id: UUID) -> dict[str, Affected]:
     """Find, in one scan, letters with linked tasks, an unreadable message, or unnamed or refused arguments."""
     sql = f"""
-        SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked',
-               -- A payload that fits in its row is quicker to read than the letter's search entry.
-               coalesce(CASE WHEN l.envelope_bytes > 2000 OR pg_column_size(l.metadata) > 2000 THEN (
-                             SELECT e.has_unnamed_arguments FROM deadletters_search_entries e
-                              WHERE e.dead_letter_id = l.dead_letter_id) END,
-                        deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope)),
-               {SIGNATURE_REFUSAL_SQL}, count(*)
+        SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked', {_IS_UNNAMED_SQL}, {SIGNATURE_REFUSAL_SQL},
+               count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         -- This keeps the payloads of ordinary letters out of the join.
+         WHERE l.origin ?| ARRAY['linked_tasks', 'is_unchecked'] OR l.recoveries_total > 0 OR {_IS_UNNAMED_SQL}
          GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
     """  # noqa: S608 - built from constants
     names: dict[str, None] = {}  # The rarest come first, because they are the surprising ones.

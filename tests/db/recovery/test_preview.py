@@ -243,7 +243,9 @@ def test_slow_section_is_omitted(monkeypatch):
 
 def test_failed_section_is_omitted_and_logged(monkeypatch):
     run = create_run([create_letter()])
-    monkeypatch.setattr(queries, "summarize_ages", lambda run_id, now: queries.query_items("SELECT 'x'::uuid", run_id))
+    monkeypatch.setattr(
+        queries, "summarize_failures", lambda run_id, now: queries.query_items("SELECT 'x'::uuid", run_id)
+    )
 
     with capture_logs() as logged:
         preview = build_preview(run.pk)
