@@ -64,7 +64,7 @@ ON_REQUEST = {
 }
 FLEET = {
     name: f"tests.bench.fleet.scenarios.{name}"
-    for name in ("fleet", "fleet_idle", "fleet_storm", "fleet_long_tasks", "fleet_outage")
+    for name in ("fleet", "fleet_idle", "fleet_storm", "fleet_limit", "fleet_long_tasks", "fleet_outage")
 }
 """These start `deadletters run`, which has its own database."""
 BENCHMARKS = DEFAULT | ON_REQUEST | FLEET

@@ -1,11 +1,7 @@
 """How fast a new perspective catches up, and what perspectives cost an append."""
 
-import os
 import subprocess
-import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
 from functools import partial
 from io import StringIO
 from pathlib import Path
@@ -18,6 +14,7 @@ from queues.models import Perspective, Stage, StoredEvent
 from queues.perspectives import subscribe
 from queues.perspectives.streams import build_message
 from queues.workers import wakeups
+from tests.bench.checkouts import BASELINE, CURRENT, start_in_checkouts
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.models import OrderTotal
 from tests.bench.workers import MANAGE, ROOT
@@ -96,36 +93,10 @@ def apply_events(case: str) -> None:
 
 def appends(bench: Bench) -> None:
     """Append events for one perspective of each kind. BENCH_BASELINE names another checkout to compare with."""
-    checkouts = {"this version": ROOT}
-    if baseline := os.environ.get("BENCH_BASELINE"):
-        checkouts["baseline"] = Path(baseline).resolve()
-    with ExitStack() as stack:
-        appenders = {name: stack.enter_context(start_appender(checkout)) for name, checkout in checkouts.items()}
+    with start_in_checkouts("appender.py") as appenders:
         for append in appenders.values():
             append(100)  # Waits for the migrations, and warms up.
         cases = {name: partial(append, bench.size(5_000)) for name, append in appenders.items()}
         rates = bench.measure("events/s", cases)
-    if baseline:
-        bench.check("this version / baseline", rates["this version"] / rates["baseline"], at_least=0.9)
-    else:
-        print("  To compare, set BENCH_BASELINE to the directory of another checkout.")
-
-
-@contextmanager
-def start_appender(checkout: Path) -> Iterator[Callable[[int], Sample]]:
-    """Run `appender.py` with the code of a checkout. Yield a function that measures a number of appends."""
-    with subprocess.Popen(
-        [sys.executable, "-P", Path(__file__).with_name("appender.py")],
-        cwd=checkout,
-        env=os.environ | {"PYTHONPATH": str(checkout)},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as process:
-
-        def append(count: int) -> Sample:
-            assert process.stdout is not None
-            print(count, file=process.stdin, flush=True)
-            return Sample(float(process.stdout.readline()))
-
-        yield append
+    if BASELINE in rates:
+        bench.check("this version / baseline", rates[CURRENT] / rates[BASELINE], at_least=0.9)

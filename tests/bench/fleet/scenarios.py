@@ -21,7 +21,7 @@ from tests.bench.fleet.service import QUEUES
 from tests.bench.harness import Bench, Sample, timed
 from tests.support.launcher import run_broker
 
-LARGE_FLEET, SMALL_FLEET = 1_000, 200
+LARGEST_FLEET, LARGE_FLEET, SMALL_FLEET = 5_000, 1_000, 200
 FAILURES_PER_SECOND = 50
 STORM_SECONDS = OUTAGE_SECONDS = 120
 LONG_TASKS, LONG_TASK_SECONDS = 2_000, 30
@@ -50,6 +50,16 @@ def fleet_storm(bench: Bench) -> None:
     with deploy(bench, LARGE_FLEET) as run:
         run.seed()
         run.measure_storm()
+
+
+def fleet_limit(bench: Bench) -> None:
+    """The largest fleet: idle, in the usual storm, and in one that has grown with the fleet."""
+    with deploy(bench, LARGEST_FLEET) as run:
+        run.measure_idle()
+        run.measure_storm()
+        run.measure_storm(FAILURES_PER_SECOND * LARGEST_FLEET / LARGE_FLEET)
+        bench.check("live workers", run.count_live(), at_least=run.count + REAL_WORKERS, unit="workers")
+        print(f"  alerts: {', '.join(sorted(run.alerts)) or 'none'}", flush=True)
 
 
 def fleet_long_tasks(bench: Bench) -> None:
@@ -206,9 +216,9 @@ class Run:
         wait_for(lambda: times.append(self.dashboard.time_list()), seconds, interval)
         return times
 
-    def measure_storm(self) -> None:
+    def measure_storm(self, full_rate: float = FAILURES_PER_SECOND) -> None:
         bench, earlier = self.bench, self.fleet.read_failures()
-        rate, seconds = FAILURES_PER_SECOND * bench.scale, STORM_SECONDS * bench.time_scale
+        rate, seconds = full_rate * bench.scale, STORM_SECONDS * bench.time_scale
         print(f" {rate:g} failures a second for {seconds:g} s", flush=True)
         self.dashboard.time_list()  # The first request compiles the templates.
         idle = bench.report("list, idle", "ms", list(map(Sample, self.sample_list(5, 0.2))))
