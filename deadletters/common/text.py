@@ -7,8 +7,9 @@ from deadletters.common.introspect import class_name
 
 MASK = "••••••"
 
-# Includes the bidirectional overrides, which can make one name look like another.
-_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
+# Includes the bidirectional overrides, which can make one name look like another, and any \r without \n.
+# A search is several times faster if its pattern starts with one set of characters.
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069](?!(?<=\r)\n)")
 
 
 def is_storable_text(value: object) -> TypeGuard[str]:

@@ -39,6 +39,7 @@ _PARTIAL_SECRET_LENGTH = 200
 _MAX_DECODINGS = 3
 """How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
 _MAX_PASSES = 4
+_MAX_PLAIN_LENGTH = 200
 _MAX_QUICK_LENGTH = 250_000
 _PRIVATE_KEY_MEMBERS = frozenset({"d", "p", "q", "dp", "dq", "qi", "k"})
 """The secret members of a JSON Web Key (RFC 7518)."""
@@ -191,10 +192,21 @@ def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] 
 
     Returns `TOO_COMPLEX` if the budget is exceeded. The default budget grows with the text's length.
     """
+    if len(text) <= _MAX_PLAIN_LENGTH and not known and _is_plain(text, _get_rules()):
+        return text
     try:
         return _mask_text(text, budget or Budget(min(50_000 + 28 * len(text), MAX_STEPS)), known)
     except _BudgetExceeded:
         return TOO_COMPLEX
+
+
+@lru_cache(maxsize=1_024)  # The messages of a batch share their keys, and many of their values.
+def _is_plain(text: str, _rules: _Rules) -> bool:
+    """Return True if masking neither changes a text nor spends any of its budget."""
+    try:
+        return _mask_text(text, Budget(0), ()) == text
+    except _BudgetExceeded:
+        return False
 
 
 def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
@@ -233,11 +245,11 @@ def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
     spans = list(find_keys(text))
     if _SYNTAX_CHARACTER.search(text):
         lowercase = fold_case(text)
-        names = len(rules.names.fragment.findall(lowercase))
-        budget.spend(names * _STEPS_PER_NAME + count_triggers(lowercase) * _STEPS_PER_TRIGGER)
+        names, triggers = len(rules.names.fragment.findall(lowercase)), count_triggers(lowercase)
+        budget.spend(names * _STEPS_PER_NAME + sum(triggers.values()) * _STEPS_PER_TRIGGER)
         spans += find_at_cuts(text)
-        spans += find_by_syntax(text, lowercase)
-        spans += find_by_name(text, lowercase, rules.names)
+        spans += find_by_syntax(text, lowercase, triggers)
+        spans += find_by_name(text, lowercase, rules.names) if names else ()
     if rules.patterns:
         # A pattern as ordinary as \w+@\w+ takes quadratic time in one long word, so such a word is hidden unread.
         spans += (match.span() for match in _LONG_WORD.finditer(text))

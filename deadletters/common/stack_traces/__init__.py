@@ -4,6 +4,8 @@ Each language has a module with a `parse` function, which returns an empty list 
 """
 
 import re
+from collections.abc import Sequence
+from functools import lru_cache
 
 from deadletters.common.failures.chain import RETRY_WRAPPER
 from deadletters.common.stack_traces import dotnet, go, java, node, python, ruby
@@ -43,19 +45,21 @@ def find_headline(text: str) -> ParsedException:
 
 def has_stored_error(text: str) -> bool:
     """Return True if the text is the reason for a move, followed by the message's last error."""
-    match = _STORED_ERROR.search(text)
+    match = _STORED_ERROR.search(text) if "last error: " in text else None
     return match is not None and not python.HEADER.search(text, 0, match.start())
 
 
-def parse_error_text(text: str) -> list[ParsedException]:
+@lru_cache(maxsize=2)  # The fingerprint and the error lines of a failure read the same text, one after another.
+def parse_error_text(text: str) -> Sequence[ParsedException]:
     """Return the exceptions that identify an error, at least one.
 
     For Python this is the whole chain, outermost first. For other languages it is the root cause alone, because
     their frameworks routinely wrap exceptions. Plain text yields one exception without frames.
     """
-    parts = [part.split("\n") for part in _STORED_ERROR.split(text, maxsplit=1)]
+    texts = _STORED_ERROR.split(text, maxsplit=1) if "last error: " in text else [text]
+    parts = [part.split("\n") for part in texts]
     for lines in parts:
         for parse in _PARSERS:
             if exceptions := parse(lines):
-                return exceptions
-    return python.parse_chain(parts[-1])
+                return tuple(exceptions)
+    return tuple(python.parse_chain(parts[-1]))

@@ -46,7 +46,7 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
 
 def find_application_method(line: str) -> str:
     """Return the method that a line names, or "" unless it is a frame of the application's own code."""
-    if not (match := FRAME.match(line)) or _PROXY.search(match["method"]):
+    if not (match := FRAME.match(line)):
         return ""
     method = match["method"].rpartition("/")[2]  # Remove the class loader and module.
-    return "" if _LIBRARY.match(method) else method
+    return "" if _LIBRARY.match(method) or _PROXY.search(match["method"]) else method

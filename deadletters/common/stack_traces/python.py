@@ -24,6 +24,8 @@ _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handlin
 # A quoted traceback ends with its own line break or with quotes, and the members of a group end with a rule.
 _END_OF_QUOTE = re.compile(r'|"""| +\+-+')
 _TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
+_MARKERS = ("Traceback (", 'File "', "… (", *_OUTER_FOLLOWS)
+"""`trim_to_outermost` has nothing to do in a text without these, except to remove blank lines at its start."""
 
 # Since Python 3.12 (PEP 709), most comprehensions have no frame.
 _COMPREHENSIONS = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>"})
@@ -73,7 +75,7 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     return [summary, *chain]
 
 
-def remove_retry_wrappers(chain: list[ParsedException]) -> list[ParsedException]:
+def remove_retry_wrappers(chain: Sequence[ParsedException]) -> list[ParsedException]:
     """Return a chain from its real error on. If that has no application frames, it gets those of its wrapper."""
     error, index = chain[0], 1
     while index < len(chain) and chain[index].type and RETRY_WRAPPER.fullmatch(error.type):
@@ -91,7 +93,7 @@ def starts_with_summary(text: str) -> bool:
 
 def trim_to_outermost(text: str) -> str:
     """Keep only the exception that was raised last, in a text that Python has printed."""
-    if starts_with_summary(text):
+    if starts_with_summary(text) or not any(marker in text for marker in _MARKERS) and text[:1].strip():
         return text
     lines = _find_last_section(_remove_margin(text.split("\n")))
     # `parse_chain` ignores the line before a truncation marker, but the start of an exception's line is enough here.

@@ -106,7 +106,8 @@ class Arrival(NamedTuple):
     task: TaskMessage | None
 
     @classmethod
-    def build(cls, message: ImportedMessage, token: IssuedToken | None, kind: SourceKind) -> Self:
+    def build(cls, message: ImportedMessage, kind: SourceKind) -> Self:
+        """Return an arrival without its `token`. This makes no query."""
         side = Side.WORKER if kind.is_worker else None
         key, queue, body = message.identity, message.consumer_queue or message.destination, message.body
         if broker_task := identify_broker_task(message, kind):
@@ -134,7 +135,7 @@ class Arrival(NamedTuple):
             source_id=source_id,
             fallback_id=get_fallback_id(source_id, digest),
             import_key=uuid5(NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str)),
-            token=token,
+            token=None,
             side=side,
             task=task,
         )

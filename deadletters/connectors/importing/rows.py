@@ -48,7 +48,6 @@ from deadletters.connectors.importing.matching import (
 from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.sightings import Side, Sightings, Tally, get_message_key
 from deadletters.connectors.receipts import IssuedToken
-from deadletters.contents.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from deadletters.contents.payloads.letters import mask_column
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
@@ -78,7 +77,6 @@ class RowBuilder:
         self.connector = connector
         self.limits = conf().payload_limits()
         self.excerpt = cache(excerpt)
-        self.mask_error_line = cache(mask_error_line)
         self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint, list[str]]] = {}
 
     def build(self, arrival: Arrival, match: Match) -> dict[str, Any]:
@@ -223,7 +221,6 @@ class RowBuilder:
             "failure_reason": int(message.failure_reason),
             "source_reason": message.reason if isinstance(message.reason, SourceReason) else None,
             "error_text": failure.text if message.failure else None,
-            "error_line": self.mask_error_line(failure.text)[:MAX_LINE_LENGTH] if message.failure else None,
             "failure_detail": failure.structure(),
             "fingerprint": fingerprint.value,
             "fingerprint_version": fingerprint.version,

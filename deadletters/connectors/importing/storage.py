@@ -79,16 +79,20 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     """
     if not messages:
         return []
+    builder = RowBuilder(connector)
+    arrivals = [Arrival.build(message, connector.kind) for message in messages]
+    for arrival in arrivals:  # Parsing takes most of the time, and other sources may need the locks.
+        builder.prepare_failure(arrival.message)
     lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
-    arrivals = [Arrival.build(message, tokens.get(parse_token(message.token)), connector.kind) for message in messages]
+    arrivals = [arrival._replace(token=tokens.get(parse_token(arrival.message.token))) for arrival in arrivals]
     for index in () if connector.kind.is_trusted else _find_broker_copies(arrivals):
         message = arrivals[index].message
         arrivals[index] = arrivals[index]._replace(message=replace(message, warnings=[COPY_WARNING, *message.warnings]))
     results: dict[int, StoredMessage] = {}
     pending = dict(enumerate(arrivals))
     while pending:  # Each pass stores at least the first message.
-        results |= _store_one_per_letter(connector, pending)
+        results |= _store_one_per_letter(builder, pending)
         pending = {index: arrival for index, arrival in pending.items() if index not in results}
 
     deaths.link_letters(connector.name, ((messages[index], result.dead_letter_id) for index, result in results.items()))
@@ -125,9 +129,10 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     return [results[index] for index in range(len(messages))]
 
 
-def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) -> dict[int, StoredMessage]:
+def _store_one_per_letter(builder: RowBuilder, arrivals: dict[int, Arrival]) -> dict[int, StoredMessage]:
     """Return the results by index. A second message for a letter has none, because the first can change its match."""
-    matcher, builder = Matcher(connector, arrivals.values()), RowBuilder(connector)
+    connector = builder.connector
+    matcher = Matcher(connector, arrivals.values())
     results = {}
     rows, bodies, pairs, other_letters = [], [], [], []
     changed: set[UUID] = set()

@@ -22,7 +22,7 @@ from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import Exact
 
 from deadletters.common.text import escape_controls, make_storable
-from deadletters.contents.errors.error_lines import get_error_line, mask_error_line, mask_other_error_lines
+from deadletters.contents.errors.error_lines import MAX_LINE_LENGTH, mask_error_line, mask_other_error_lines
 from deadletters.contents.payloads.attributes import ROOTS, extract_attributes
 from deadletters.contents.payloads.identifiers import find_identifiers
 from deadletters.contents.payloads.letters import get_view_version, mask_letter, read_letters
@@ -31,12 +31,15 @@ from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSea
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.triage.letters import descriptions
 from deadletters.triage.letters.tasks import describe_task
+from queues.db import fetch_all
 from queues.logs import get_logger
 from queues.masking.text import MASK, mask_and_truncate, mask_subject
 
 log = get_logger(__name__)
 
 BATCH_SIZE = 500
+NEWEST_PER_SOURCE = 100
+"""This many of each source's newest letters are masked ahead of a backlog."""
 MAX_INDEXED_LENGTH = 1_000
 """Characters that are searchable in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
@@ -61,6 +64,25 @@ _HAS_UNNAMED_ARGUMENTS = Func(
 _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
 _MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
 """Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
+
+# Reads one index entry to find each source, and then its newest letters. The sources take turns in the result.
+_NEWEST_PENDING_SQL = """
+WITH RECURSIVE sources(name) AS (
+    SELECT min(source_table) FROM wh_dead_letters WHERE dead_lettered_at IS NOT NULL
+    UNION ALL
+    SELECT (SELECT min(source_table) FROM wh_dead_letters WHERE dead_lettered_at IS NOT NULL AND source_table > s.name)
+      FROM sources s WHERE s.name IS NOT NULL
+)
+SELECT l.dead_letter_id
+  FROM (SELECT name FROM sources LIMIT 500) s
+ CROSS JOIN LATERAL (
+       SELECT dead_letter_id FROM wh_dead_letters
+        WHERE dead_lettered_at IS NOT NULL AND source_table >= s.name AND source_table <= s.name
+        ORDER BY source_table, dead_lettered_at DESC LIMIT %(per_source)s) l
+ WHERE (SELECT e.rules_version FROM deadletters_search_entries e WHERE e.dead_letter_id = l.dead_letter_id) = ''
+ ORDER BY row_number() OVER (PARTITION BY s.name)
+ LIMIT %(limit)s
+"""
 
 
 def fold(text: str) -> str:
@@ -113,7 +135,7 @@ def update_index(seconds: float = 60) -> int:
     Locked rows are left for a later call.
     """
     deadline = time.monotonic() + seconds
-    steps = ((FailureGroup, _index_groups), (SubjectCount, _index_subjects), (LetterSearchEntry, _index_letters))
+    steps = ((FailureGroup, _index_groups), (SubjectCount, _index_subjects), (LetterSearchEntry, _index_fairly))
     may_rebuild = _register_version()
     total = 0
     while True:
@@ -183,6 +205,19 @@ def _register_version() -> bool:
     return not versions.filter(first_used_at__gt=first_used_at, last_used_at__gt=Now() - TAKEOVER_DELAY).exists()
 
 
+def _index_fairly(letter_ids: Sequence[UUID], deadline: float) -> int:
+    """Index a batch. If it is part of a backlog, first index the newest letters of every source."""
+    if len(letter_ids) < BATCH_SIZE:
+        return _index_letters(letter_ids, deadline)
+    rows = fetch_all(_NEWEST_PENDING_SQL, {"per_source": NEWEST_PER_SOURCE, "limit": BATCH_SIZE})
+    newest_ids = [row.dead_letter_id for row in rows]
+    indexed = _index_letters(newest_ids, deadline)
+    if indexed and time.monotonic() >= deadline:
+        return indexed
+    done_ids = set(newest_ids)
+    return indexed + _index_letters([pk for pk in letter_ids if pk not in done_ids], deadline)
+
+
 def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     # Nothing is locked while letters are masked. `reset_at` is read first, so it shows any later change to a letter.
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
@@ -209,7 +244,8 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
 def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
     view = mask_letter(letter)
     error, payload = view.error or "", view.payload
-    lines = [mask_error_line(error), *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
+    error_line = mask_error_line(error)
+    lines = [error_line, *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
     lines.append(mask_and_truncate(letter.message_type, MAX_INDEXED_LENGTH))
     text = fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines)))
     attributes = extract_attributes(payload, view.metadata, view.parameters)
@@ -218,7 +254,7 @@ def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
     return LetterSearchEntry(
         dead_letter_id=letter.pk,
         rules_version=get_view_version(),
-        error_line=get_error_line(view.error),
+        error_line=view.error and error_line[:MAX_LINE_LENGTH],
         has_secrets=view.secrets.has_decoder_error or not view.secrets.is_empty,
         errors=index_errors(letter, view.secrets),
         text="\n".join([text, *map(encode_identifier, find_identifiers(view.metadata))]),

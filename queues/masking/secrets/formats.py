@@ -2,7 +2,8 @@
 
 import re
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
 
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
 from queues.masking.secrets.values import is_empty, is_known_word, is_plain_word
@@ -93,7 +94,9 @@ _CARD_NUMBER = re.compile(
     """,
     re.VERBOSE | re.ASCII,
 )
+_CARD_START = re.compile(r"[2-6][0-9]{3}[ -]?[0-9]{4}")
 _MIN_KEY_LENGTH = 15
+_MAX_NAME_LENGTH = 200
 _LONG_WORD = re.compile(rf"[\w.~+/=:$%-]{{{_MIN_KEY_LENGTH},}}+", re.ASCII)
 _KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?>[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
 _KEYS_WITH_SHORT_PARTS = ("_live_", "_test_", "xox", "access-", "pat-", "amzn.")
@@ -175,10 +178,12 @@ _SYNTAX_PATTERNS = {
     "sqlplus": rf"\b sqlplus {_NEXT} (?:-\w++ {_NEXT})? \w++ / (?P<secret> [^\s@]++ )",
     "chpasswd": r"""\b echo [ ]++ ['"]? \w++ : (?P<secret> [^\s'"]{1,200}+ ) ['"]? [ |]++ (?:sudo[ ])? chpasswd""",
 }  # fmt: skip
-_SYNTAX = [
-    (trigger, re.compile(pattern, re.IGNORECASE | re.VERBOSE | re.MULTILINE))
+_SYNTAX = {
+    trigger: re.compile(pattern, re.IGNORECASE | re.VERBOSE | re.MULTILINE)
     for trigger, pattern in _SYNTAX_PATTERNS.items()
-]
+}
+_HASH_MARKER = re.compile(r"\$(?:[1-7y]|apr1|argon2|scrypt|pbkdf2|[phs]\$|(?<=[\d:]\$)|(?<=scrypt\$))")
+"""Is in every password hash, in lower case. A dollar sign alone is also in most of Java's stack traces."""
 _BEARER = re.compile(
     r"\b(?P<scheme>bearer)(?:\s++|\+)(?![a-z_]++=[^=\s])(?P<secret>[\w.~+/=|:•-]{6,}+)(?P<prose> [a-z])?", re.IGNORECASE
 )
@@ -214,9 +219,9 @@ def find_at_cuts(text: str) -> Iterator[Span]:
             yield rest.start(), position
 
 
-def count_triggers(lowercase: str) -> int:
-    """Return the number of places at which `find_by_syntax` has more to do than in prose."""
-    return sum(map(lowercase.count, _SYNTAX_PATTERNS))
+def count_triggers(lowercase: str) -> dict[str, int]:
+    """Count, by trigger, the places at which `find_by_syntax` has more to do than in prose."""
+    return {trigger: count for trigger in _SYNTAX if (count := lowercase.count(trigger))}
 
 
 def find_keys(text: str) -> Iterator[Span]:
@@ -224,25 +229,38 @@ def find_keys(text: str) -> Iterator[Span]:
     if len(text) < _MIN_KEY_LENGTH:
         return
     for word in _LONG_WORD.finditer(text):
-        # Trying every vendor is slow, so paths, names and UUIDs are ruled out first.
-        if _KEY_PART.match(word[0]) or any(part in word[0] for part in _KEYS_WITH_SHORT_PARTS):
-            for match in _VENDOR_KEY.finditer(text, word.start(), word.end()):
-                yield match.span()
+        start, end = word.span()
+        if end - start > _MAX_NAME_LENGTH or text[start - 1 : start] == "\\" or _has_key(word[0]):
+            yield from (match.span() for match in _find_vendor_keys(text, start, end))
     if "dlr_" in text or "dls_" in text:
         for pattern in (TOKEN_PATTERN, SOURCE_TOKEN_PATTERN):
             yield from (match.span() for match in pattern.finditer(text))
-    for match in _CARD_NUMBER.finditer(text):
+    for match in _CARD_NUMBER.finditer(text) if _CARD_START.search(text) else ():
         # The Luhn formula of ISO/IEC 7812-1.
         digits = [int(digit) for digit in reversed(match[0]) if digit.isdigit()]
         if (sum(digits[::2]) + sum(sum(divmod(2 * digit, 10)) for digit in digits[1::2])) % 10 == 0:
             yield match.span()
 
 
-def find_by_syntax(text: str, lowercase: str) -> Iterator[Span]:
-    """Yield the offsets of secrets in armour, URLs, SQL, commands and HTTP authorization."""
-    for trigger, pattern in _SYNTAX:
-        if trigger in lowercase:
-            yield from (match.span("secret") for match in pattern.finditer(text) if not is_empty(match["secret"]))
+def _find_vendor_keys(text: str, start: int, end: int) -> Iterable[re.Match[str]]:
+    """Return the keys in one word of a text. They depend on the text before it only if that ends with a backslash."""
+    word = text[start:end]
+    # Trying every vendor is slow, so paths, names and UUIDs are ruled out first.
+    may_have_key = _KEY_PART.match(word) or any(part in word for part in _KEYS_WITH_SHORT_PARTS)
+    return _VENDOR_KEY.finditer(text, start, end) if may_have_key else ()
+
+
+@lru_cache(maxsize=1_024)  # Most long words are the names of classes, files and headers, which repeat.
+def _has_key(word: str) -> bool:
+    return any(_find_vendor_keys(word, 0, len(word)))
+
+
+def find_by_syntax(text: str, lowercase: str, triggers: Iterable[str]) -> Iterator[Span]:
+    """Yield the offsets of secrets in armour, URLs, SQL, commands and HTTP authorization. See `count_triggers`."""
+    for trigger in triggers:
+        if trigger != "$" or _HASH_MARKER.search(lowercase):
+            matches = _SYNTAX[trigger].finditer(text)
+            yield from (match.span("secret") for match in matches if not is_empty(match["secret"]))
     if "bearer" in lowercase:
         yield from _find_bearer_tokens(text)
     if "basic" in lowercase:

@@ -156,13 +156,13 @@ BEGIN
                     THEN deadletters_get_inherited_count(p_connector, m.origin ->> 'digest', p_now) ELSE 0 END AS sends
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
-               keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
+               keeps_message boolean, message_type text, destination text, stream_id uuid,
                event_data text, decoded text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
                generation text, fingerprint text, fingerprint_version smallint, source_reason text,
                warnings jsonb, reported_at timestamptz, is_dequeued boolean, token_id bigint, error_class text, error_code text
                ), unnest(p_bodies)) AS m(
-               dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
+               dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, message_type,
                destination, stream_id, event_data, decoded, metadata, origin, item_id, recovered_number, failure_reason,
                error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, source_reason,
                warnings, reported_at, is_dequeued, token_id, error_class, error_code, body)
@@ -175,8 +175,9 @@ BEGIN
                warnings, last_failed_at, dequeued_at, error_class, error_code)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                deadletters_set_decoded(jsonb_build_object('event_data', m.event_data::jsonb), m.decoded),
-               m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
-               m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
+               m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text,
+               deadletters_error_line(m.error_text), m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at,
+               m.dead_lettered_at, m.generation,
                m.fingerprint, m.fingerprint_version, m.source_reason, m.sends,
                CASE WHEN m.sends = 0 THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
                CASE WHEN m.warnings IS NOT NULL THEN deadletters_merge_warnings(NULL, m.warnings, p_now) END,
@@ -202,7 +203,7 @@ BEGIN
                destination = CASE WHEN m.keeps_message OR l.origin ? 'route' THEN l.destination
                                   ELSE coalesce(m.destination, l.destination) END,
                failure_reason = m.failure_reason, source_reason = m.source_reason, error_text = m.error_text,
-               error_line = m.error_line, error_class = m.error_class, error_code = m.error_code,
+               error_line = deadletters_error_line(m.error_text), error_class = m.error_class, error_code = m.error_code,
                failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
                -- RabbitMQ repeats the time of the first failure.
@@ -224,14 +225,16 @@ BEGIN
     SELECT jsonb_agg(f) INTO v_failures
       FROM (SELECT *, NULL::text AS message_type, NULL::integer AS failure_reason, NULL::text AS fingerprint,
                    NULL::smallint AS fingerprint_version, NULL::text AS source_reason, NULL::text AS error_class,
-                   NULL::text AS error_code
+                   NULL::text AS error_code, NULL::jsonb AS warning_codes
               FROM reopened
             UNION ALL
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL, message_type, failure_reason,
-                   -- A letter that has warnings, linked tasks, a count or no destination needs its own decision.
-                   CASE WHEN destination IS NOT NULL AND warnings IS NULL AND sends = 0
-                             AND NOT origin ? 'linked_tasks' THEN fingerprint END,
-                   fingerprint_version, source_reason, error_class, error_code
+                   -- A letter that has linked tasks, a count or no destination needs its own decision. So does one
+                   -- with warnings, if it may have an ETA or has a chosen destination.
+                   CASE WHEN destination IS NOT NULL AND sends = 0 AND NOT origin ? 'linked_tasks'
+                             AND (warnings IS NULL OR origin ->> 'message_format' IS DISTINCT FROM 'celery'
+                                                      AND origin #> '{route, chosen}' IS NULL) THEN fingerprint END,
+                   fingerprint_version, source_reason, error_class, error_code, jsonb_path_query_array(warnings, '$[*].code')
               FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
     PERFORM deadletters_accept_logged_errors(array_agg(m.item_id), p_now)
@@ -281,7 +284,7 @@ BEGIN
 
     WITH errors AS MATERIALIZED (
         SELECT * FROM jsonb_to_recordset(v_errors) AS r(
-               dead_letter_id uuid, number integer, failure_reason integer, source_reason text, error_text text, error_line text,
+               dead_letter_id uuid, number integer, failure_reason integer, source_reason text, error_text text,
                failure_detail jsonb, attempts integer, generation text, fingerprint text, fingerprint_version smallint,
                error_class text, error_code text)
     ), occurrences AS (
@@ -294,7 +297,7 @@ BEGIN
          WHERE o.dead_letter_id = ANY (v_ids) AND o.dead_letter_id = r.dead_letter_id AND o.number = r.number
     )
     UPDATE wh_dead_letters l
-       SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = r.error_line,
+       SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = deadletters_error_line(r.error_text),
            failure_detail = r.failure_detail, attempts_when_dlq = r.attempts, generation = r.generation,
            error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version,
            source_reason = r.source_reason, error_class = r.error_class, error_code = r.error_code
