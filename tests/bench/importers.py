@@ -1,4 +1,4 @@
-"""The importers that `imports.py` compares. Each runs as a process, which prints its seconds and peak megabytes."""
+"""The importers that `imports.py` compares. Each runs as a process, which prints what it has measured."""
 
 import json
 import re
@@ -108,6 +108,16 @@ def insert_letters(rows: Sequence[Mapping[str, Any]], bodies: Sequence[bytes]) -
         cursor.execute(_INSERT_SQL, [json.dumps(rows, default=str), bodies])
 
 
+def index_letters() -> None:
+    """Group and index the imported letters, as the periodic work does."""
+    from deadletters.triage.groups.refingerprint import update_groups
+    from deadletters.triage.letters import search
+
+    update_groups()
+    search.update_index(3600)
+    assert not search.has_stale_rows()
+
+
 def get_peak_megabytes() -> float:
     if sys.platform == "darwin":
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 2**20
@@ -119,4 +129,5 @@ if __name__ == "__main__":
     django.setup()
     name, address, queue, size = sys.argv[1:]
     seconds = timed(partial(globals()[name], address, queue, int(size)))
-    print(json.dumps([seconds, get_peak_megabytes()]))
+    index_seconds = timed(index_letters) if name.startswith("import_") else 0
+    print(json.dumps([seconds, index_seconds, get_peak_megabytes()]))

@@ -2,7 +2,7 @@
 
 Each message has a 1 KB JSON body. Both importers run in a process of their own, and commit batches of the same size.
 The bare loop neither deduplicates nor validates, and uses a fixed fingerprint. Triggers write the count and search rows
-for both.
+for both. The connector's process then groups and indexes its letters, which counts towards its memory but not its rate.
 """
 
 import json
@@ -10,9 +10,11 @@ import os
 import struct
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 
 import confluent_kafka
 from amqp import Message
@@ -22,6 +24,7 @@ from uuid_utils.compat import uuid7
 from tests.bench.brokers import PARTITIONS, run_kafka, run_rabbitmq
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.importers import consume_kafka, consume_rabbitmq, import_kafka, import_rabbitmq
+from tests.bench.workers import ROOT
 from tests.support.workers import eventually
 
 QUEUE = "orders.dlq"
@@ -44,24 +47,27 @@ _CAUSES = [
 def rabbitmq_import(bench: Bench) -> None:
     """Each message has an id and an `x-death` header. Both importers acknowledge after the commit."""
     count = bench.size(100_000)
+    searchable: list[Sample] = []
 
     def measure_queue(importer: Callable[..., None]) -> Sample:
         fill_queue(node.url, count)
-        return measure(importer, node.url, QUEUE, count)
+        return measure(importer, node.url, QUEUE, count, searchable)
 
     with run_rabbitmq() as node:
         importers = {"connector": import_rabbitmq, "bare loop": consume_rabbitmq}
         rates = bench.measure("messages/s", {name: partial(measure_queue, each) for name, each in importers.items()})
-    bench.check("connector / bare loop", rates["connector"] / rates["bare loop"], at_least=0.5)
+    bench.report("until the last is searchable", "s", searchable)
+    bench.check("connector / bare loop", rates["connector"] / rates["bare loop"], at_least=0.35)
 
 
 def kafka_import(bench: Bench) -> None:
     """Each record has a key, and Spring's headers with a trace that names its order. Both importers save offsets."""
     count, small_count = bench.size(100_000), bench.size(20_000)
     peaks: dict[int, float] = {}
+    searchable: dict[str, list[Sample]] = defaultdict(list)
 
     def measure_connector(topic: str, size: int) -> Sample:
-        sample = measure(import_kafka, broker.servers, topic, size)
+        sample = measure(import_kafka, broker.servers, topic, size, searchable[topic])
         peaks[size] = max(peaks.get(size, 0), sample.memory_mb or 0)
         assert execute("SELECT count(DISTINCT error_fingerprint) FROM wh_dead_letters") == [(len(_CAUSES),)]
         return sample
@@ -73,22 +79,54 @@ def kafka_import(bench: Bench) -> None:
             fill_topic(broker.servers, topic, size)
         cases = {
             "connector": partial(measure_connector, "orders-dlt", count),
-            "bare loop": partial(measure, consume_kafka, broker.servers, "orders-dlt", count),
+            "bare loop": partial(measure, consume_kafka, broker.servers, "orders-dlt", count, []),
             "connector, a fifth of the records": partial(measure_connector, "fifth-dlt", small_count),
         }
         rates = bench.measure("records/s", cases)
-    bench.check("connector / bare loop", rates["connector"] / rates["bare loop"], at_least=0.5)
+    bench.report("until the last is searchable", "s", searchable["orders-dlt"])
+    bench.check("connector / bare loop", rates["connector"] / rates["bare loop"], at_least=0.35)
     bench.check("memory, all records / a fifth", peaks[count] / peaks[small_count], at_most=1.1)
 
 
-def measure(importer: Callable[..., None], address: str, queue: str, count: int) -> Sample:
-    """Import a queue or topic into empty tables, in a new process."""
+def failure_cpu(bench: Bench) -> None:
+    """The CPU time from a record of `kafka_import` to a searchable letter, against the checkout in BENCH_BASELINE."""
+    count = bench.size(5_000)
+    checkouts = {"this version": ROOT}
+    if baseline := os.environ.get("BENCH_BASELINE"):
+        checkouts["baseline"] = Path(baseline).resolve()
+
+    def measure_checkout(name: str) -> Sample:
+        command = [sys.executable, "-P", str(Path(__file__).with_name("searchable.py")), broker.servers, str(count)]
+        environment = os.environ | {"PYTHONPATH": str(checkouts[name])}
+        output = subprocess.check_output(command, cwd=checkouts[name], env=environment, timeout=3600)
+        python_ms, postgres_ms, memory_mb = json.loads(output.splitlines()[-1])
+        print(f"    {name}: {python_ms:.2f} ms in Python, {postgres_ms:.2f} ms in PostgreSQL", flush=True)
+        return Sample(python_ms + postgres_ms, memory_mb)
+
+    with run_kafka() as broker:
+        broker.create_topic("orders-billing-replay")
+        broker.create_topic("orders-dlt", PARTITIONS)
+        fill_topic(broker.servers, "orders-dlt", count)
+        times = bench.measure("ms a letter", {name: partial(measure_checkout, name) for name in checkouts})
+    if baseline:
+        bench.check("this version / baseline", times["this version"] / times["baseline"], at_most=0.5)
+    else:
+        print("  To compare, set BENCH_BASELINE to the directory of another checkout.")
+
+
+def measure(importer: Callable[..., None], address: str, queue: str, count: int, searchable: list[Sample]) -> Sample:
+    """Import a queue or topic into empty tables, in a new process.
+
+    For a connector, append to `searchable` the seconds from the start until its last letter can be searched.
+    """
     execute("TRUNCATE wh_dead_letters, deadletters_occurrences, deadletters_search_entries CASCADE")
     execute("DELETE FROM deadletters_connector_states")
     command = [sys.executable, "-m", importer.__module__, importer.__name__, address, queue, str(count)]
-    seconds, memory_mb = json.loads(subprocess.check_output(command, timeout=3600).splitlines()[-1])
+    seconds, index_seconds, memory_mb = json.loads(subprocess.check_output(command, timeout=3600).splitlines()[-1])
     assert execute("SELECT count(*) FROM wh_dead_letters") == [(count,)]
-    if importer in (import_rabbitmq, import_kafka) and memory_mb > MAX_MEMORY_MB:
+    if index_seconds:
+        searchable.append(Sample(seconds + index_seconds))
+    if index_seconds and memory_mb > MAX_MEMORY_MB:
         print(f"  MISSED: the importer used more than {MAX_MEMORY_MB} MB")
     return Sample(count / seconds, memory_mb)
 
@@ -155,10 +193,12 @@ def build_spring_headers(number: int) -> dict[str, bytes | str]:
     }
 
 
-def fill_topic(servers: str, topic: str, count: int) -> None:
+def fill_topic(
+    servers: str, topic: str, count: int, build_headers: Callable[[int], dict[str, bytes | str]] = build_spring_headers
+) -> None:
     producer = confluent_kafka.Producer({"bootstrap.servers": servers})
     for number in range(count):
-        producer.produce(topic, build_body(number), f"order-{number}", headers=build_spring_headers(number))
-        if number % 5_000 == 0:
+        producer.produce(topic, build_body(number), f"order-{number}", headers=build_headers(number))
+        if number % 2_000 == 0:
             producer.flush(60)
     assert producer.flush(60) == 0

@@ -1,5 +1,6 @@
 """The stand-alone settings, with the benchmarks' app. `harness.temporary_project` sets BENCH_DIR."""
 
+import json
 import os
 from pathlib import Path
 
@@ -14,12 +15,11 @@ INSTALLED_APPS = ["tests.bench", *standalone.INSTALLED_APPS]
 QUEUES = {**standalone.QUEUES, "JOURNAL_DIR": BENCH_DIR / "journal"}
 LOG_LEVEL = os.environ.get("BENCH_LOG_LEVEL", "WARNING")
 LOGGING = {**standalone.LOGGING, "root": {"handlers": ["console"], "level": LOG_LEVEL}}
+DEADLETTERS = dict(standalone.DEADLETTERS)
 if "BENCH_ALERT_URL" in os.environ:
-    DEADLETTERS = {
-        **standalone.DEADLETTERS,
-        "BASE_URL": "http://localhost",
-        "ALERT_CHANNELS": {"bench": os.environ["BENCH_ALERT_URL"]},
-    }
+    DEADLETTERS |= {"BASE_URL": "http://localhost", "ALERT_CHANNELS": {"bench": os.environ["BENCH_ALERT_URL"]}}
+if "BENCH_CONNECTORS" in os.environ:
+    DEADLETTERS["CONNECTORS"] = json.loads(os.environ["BENCH_CONNECTORS"])
 if django.VERSION >= (6, 0):
     # Django would print two lines for each task. Neither plain handlers nor the peer print any.
     LOGGING["loggers"] = {**LOGGING["loggers"], "django.tasks": {"level": LOG_LEVEL}}

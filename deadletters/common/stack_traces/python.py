@@ -93,7 +93,8 @@ def starts_with_summary(text: str) -> bool:
 
 def trim_to_outermost(text: str) -> str:
     """Keep only the exception that was raised last, in a text that Python has printed."""
-    if starts_with_summary(text) or not any(marker in text for marker in _MARKERS) and text[:1].strip():
+    is_other_format = text[:1].strip() and not any(marker in text for marker in _MARKERS)
+    if is_other_format or starts_with_summary(text):
         return text
     lines = _find_last_section(_remove_margin(text.split("\n")))
     # `parse_chain` ignores the line before a truncation marker, but the start of an exception's line is enough here.

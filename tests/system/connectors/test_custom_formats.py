@@ -14,6 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from deadletters.checks import check_settings
 from deadletters.connectors import TOKEN_HEADER, OriginalMessage
 from deadletters.erasure.services import erase_subject
+from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.reports.exports.letters import show_letter
 from deadletters.triage.letters import services
@@ -443,4 +444,4 @@ def test_guides_python_consumer_dead_letters_and_confirms(kafka_mock, live_serve
         finally:
             consumer.kill()
 
-    assert letter.error_line.startswith("FileNotFoundError")
+    assert mask_error_line(letter.error_text).startswith("FileNotFoundError")

@@ -11,6 +11,7 @@ import pytest
 from confluent_kafka import OFFSET_END, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
+from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.triage.letters import services
 from queues import publish
@@ -166,7 +167,7 @@ def test_letter_has_the_error_the_origin_and_the_destination(application):
     (letter,) = application.fail({"order-1": ORDER})
 
     properties = get_properties(letter)
-    assert letter.error_line == "java.lang.IllegalStateException: No exchange rate for order 1"
+    assert mask_error_line(letter.error_text) == "java.lang.IllegalStateException: No exchange rate for order 1"
     assert ".java:" in letter.error_text
     assert json.loads(bytes(letter.envelope_raw)) == json.loads(ORDER)
     assert (letter.message_type, letter.destination) == (application.topic, application.replay_topic)
@@ -226,7 +227,7 @@ def test_edited_payload_that_spring_serializes_differently_reopens_its_letter(ap
     assert json.loads(sent.value()) == json.loads(returned.value()) == json.loads(ORDER)
     assert sent.value() != returned.value()
     assert (reopened.pk, reopened.recovery_status) == (letter.pk, RecoveryStatus.PENDING)
-    assert "IllegalStateException" in reopened.error_line
+    assert "IllegalStateException" in mask_error_line(reopened.error_text)
 
 
 def test_guide_s_receipt_is_sent_from_a_retry_topic_but_not_by_the_dead_letter_handler(

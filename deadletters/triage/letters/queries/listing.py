@@ -20,7 +20,7 @@ from django.db import DatabaseError
 from django.db.models import Exists, OuterRef, Q, QuerySet, TextChoices, UUIDField, Value
 from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.base.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
 from deadletters.base.timeouts import is_timeout, statement_timeout
@@ -92,15 +92,25 @@ class LetterPage(CursorPage[LetterRow]):
         querysets: The matching letters on all pages, for counting.
         skipped: Why letters may be missing. After `Omission.DEADLINE`, the page can have few or no rows, and `next`
             continues the search.
+        unindexed: The letters that `Omission.INDEX` is about, counted up to `COUNT_CAP` + 1.
     """
 
     newest: Cursor | None
     querysets: Sequence[QuerySet[DeadLetter]] = ()
     skipped: Sequence[Omission] = ()
+    unindexed: int = 0
 
     @property
     def skipped_messages(self) -> dict[str, str]:
-        return {reason.value: reason.label % {"limit": f"{self.scan_limit:,}"} for reason in self.skipped}
+        messages = {reason.value: reason.label % {"limit": f"{self.scan_limit:,}"} for reason in self.skipped}
+        if self.unindexed:
+            count = f"{COUNT_CAP:,}+" if self.unindexed > COUNT_CAP else f"{self.unindexed:,}"
+            messages[Omission.INDEX.value] = ngettext(
+                "%(count)s letter is still being indexed and was not searched.",
+                "%(count)s letters are still being indexed and were not searched.",
+                self.unindexed,
+            ) % {"count": count}
+        return messages
 
 
 def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
@@ -123,7 +133,8 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         letters = fetch(querysets, filters.after, filters.size + 1)
         skipped = [Omission.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
-    skipped += find_omissions(filters, now)
+    unindexed = _count_unindexed(filters, now, COUNT_CAP)
+    skipped += _list_omissions(filters, now, unindexed)
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
@@ -135,14 +146,22 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         scan_limit=get_scan_limit(filters),
         querysets=querysets,
         skipped=skipped,
+        unindexed=unindexed,
     )
 
 
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
     """Return why a search cannot read every letter that the other terms select."""
-    skipped = []
-    if (filters.reads_payloads or filters.q) and _exists(_get_unindexed(filters, now)):
-        skipped.append(Omission.INDEX)
+    return _list_omissions(filters, now, _count_unindexed(filters, now, 0))
+
+
+def _count_unindexed(filters: LetterFilter, now: datetime, cap: int) -> int:
+    querysets = _get_unindexed(filters, now) if filters.reads_payloads or filters.q else ()
+    return count_capped(querysets, cap, is_search=True) if querysets else 0
+
+
+def _list_omissions(filters: LetterFilter, now: datetime, unindexed: int) -> list[Omission]:
+    skipped = [Omission.INDEX] if unindexed else []
     if filters.reads_payloads and not filters.searchable:
         unsearchable = select_matching(replace(filters, searchable="no"), now=now, include_recovered=True)
         skipped += [Omission.HIDDEN] if _exists(unsearchable) else []

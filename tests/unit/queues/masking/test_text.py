@@ -413,3 +413,35 @@ def test_texts_can_share_a_budget() -> None:
 
     assert [mask_text("pw " * 10, budget) for _ in range(2)] == ["pw " * 10, TOO_COMPLEX]
     assert mask_text("order 42", budget) == "order 42"
+
+
+@pytest.mark.parametrize(
+    "prefix",
+    ["$2", "$2y", "$1", "$5", "$7", "$y", "$apr1", "$argon2i", "$scrypt", "$pbkdf2-sha256", "$P", "$H", "$S", "scrypt",
+     "scrypt:1:2:", "PBKDF2:SHA256:600", "sha1", "MD5"],
+)  # fmt: skip
+def test_password_hash_is_masked_among_java_frames(prefix: str) -> None:
+    frame = "\tat shop.Container$Consumer.run(Container.java:1)"
+
+    assert mask_text(f"{frame}\nbad row {prefix}${'ab' * 15}\n{frame}") == f"{frame}\nbad row {MASK}\n{frame}"
+
+
+def test_word_that_was_shown_before_is_masked_after_an_escaped_line_break() -> None:
+    word = "nghp_" + "Ab1" * 12
+
+    assert mask_text(f"a {word}") == f"a {word}"
+    assert mask_text(f"a\\{word}") == f"a\\n{MASK}"
+
+
+def test_text_that_was_shown_before_is_masked_by_new_rules_and_known_secrets(settings: Any) -> None:
+    assert mask_text("ACCT-1") == "ACCT-1"
+    assert mask_text("ACCT-1", known=[(0, 6)]) == MASK
+
+    settings.QUEUES = {**settings.QUEUES, "MASK_PATTERNS": [r"ACCT-\d"]}
+
+    assert mask_text("ACCT-1") == MASK
+
+
+def test_text_that_was_shown_before_still_spends_its_budget() -> None:
+    assert mask_text("the password expired") == "the password expired"
+    assert mask_text("the password expired", Budget(1)) == TOO_COMPLEX

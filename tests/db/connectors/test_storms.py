@@ -1,0 +1,125 @@
+"""A source with many failures does its work once for each, and does not hold up the others."""
+
+import pytest
+from django.db import connection
+from django.utils import timezone
+
+from deadletters import tasks
+from deadletters.base.filters import LetterFilter
+from deadletters.common import stack_traces
+from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.connectors.importing import rows
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.models import DeadLetter
+from deadletters.triage.letters import search
+from deadletters.triage.letters.queries import listing
+from queues.upkeep import periodic
+from tests.support.connectors import MemoryConnector, build_message
+from tests.support.waiting import create_policy
+
+pytestmark = pytest.mark.django_db
+
+
+def build_failure(number, **fields):
+    trace = f"\tat shop.Listener.run(Listener.java:1)\nCaused by: shop.TaxException: order {number}\n\t... 1 more"
+    return build_message(identity=str(number), failure=Failure(message="shop.Wrapper: failed", trace=trace), **fields)
+
+
+def list_searchable_sources():
+    letters = DeadLetter.objects.filter(pk__in=search.get_current_entries().values("pk"))
+    return set(letters.values_list("source_table", flat=True))
+
+
+def test_trace_is_parsed_once_for_its_letter_and_once_for_its_search_entry(memory, monkeypatch):
+    parsed = []
+
+    def parse(lines):
+        parsed.append(lines)
+        return stack_traces.java.parse(lines)
+
+    monkeypatch.setattr(stack_traces, "_PARSERS", [parse])
+    stack_traces.parse_error_text.cache_clear()
+
+    store_messages(memory, [build_failure(number) for number in range(5)])
+    assert len(parsed) == 5
+
+    stack_traces.parse_error_text.cache_clear()
+    search.update_index()
+    assert len(parsed) == 10
+    assert search.get_current_entries().filter(error_line="shop.TaxException: order 3").exists()
+
+
+def test_traces_are_parsed_before_the_import_takes_its_locks(memory, monkeypatch):
+    locks = []
+
+    def compute_fingerprint(*args, compute=rows.compute_fingerprint, **kwargs):
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()")
+            locks.append(cursor.fetchone()[0])
+        return compute(*args, **kwargs)
+
+    monkeypatch.setattr(rows, "compute_fingerprint", compute_fingerprint)
+
+    store_messages(memory, [build_failure(number) for number in range(3)])
+
+    assert locks == [0, 0, 0]
+
+
+@pytest.mark.parametrize("codes", [(WarningCode.MAY_NOT_RETURN, WarningCode.OTHER), (None, WarningCode.OTHER)])
+def test_letters_with_different_warnings_do_not_share_a_decision(memory, codes):
+    create_policy(source="memory", message_type="test.*")
+    memory.sends_receipts = True
+    warnings = [[LetterWarning(code, "Careful.")] if code else [] for code in codes]
+
+    stored = store_messages(memory, [build_failure(number, warnings=warnings[number % 2]) for number in range(4)])
+
+    letters = [DeadLetter.objects.get(pk=each.dead_letter_id) for each in stored]
+    assert [letter.next_recovery_at is not None for letter in letters] == [True, False, True, False]
+
+
+def test_import_with_a_backlog_gives_way_to_other_work_after_its_time(memory, monkeypatch):
+    monkeypatch.setattr(tasks, "IMPORT_INTERVAL_SECONDS", 0)
+    memory.failed += [build_failure(number) for number in range(3)]
+
+    runs = periodic.run_due(everything=True)
+
+    assert len(memory.failed) == 2
+    assert runs["check alerts"].result() == ""
+    assert list_searchable_sources() == {"memory"}
+
+
+@pytest.mark.parametrize("storm_before", [0, 5, 10])
+def test_letter_of_another_source_is_indexed_ahead_of_a_backlog(memory, monkeypatch, storm_before):
+    monkeypatch.setattr(search, "BATCH_SIZE", 4)
+    storm = [build_failure(number) for number in range(10)]
+    store_messages(memory, storm[:storm_before])
+    store_messages(MemoryConnector("quiet"), [build_failure(10)])
+    store_messages(memory, storm[storm_before:])
+    monkeypatch.setattr(search, "time", Clock(search.get_current_entries().exists))
+
+    search.update_index(1)
+
+    assert list_searchable_sources() == {"memory", "quiet"}
+    assert search.has_stale_rows()
+
+
+class Clock:
+    """A monotonic clock that jumps by a day once a condition holds."""
+
+    def __init__(self, is_late):
+        self.is_late = is_late
+
+    def monotonic(self):
+        return 86_400 if self.is_late() else 0
+
+
+@pytest.mark.parametrize(("cap", "count"), [(3, "3"), (2, "2+")])
+def test_search_says_how_many_of_the_selected_letters_it_lacks(memory, monkeypatch, cap, count):
+    monkeypatch.setattr(listing, "COUNT_CAP", cap)
+    store_messages(memory, [build_failure(number) for number in range(3)])
+    store_messages(MemoryConnector("quiet"), [build_failure(3)])
+
+    page = listing.get_page(LetterFilter(q="order", source="memory"), now=timezone.now())
+
+    assert page.skipped_messages["index"].split()[0] == count
