@@ -13,8 +13,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from deadletters.checks import check_settings
 from deadletters.connectors import TOKEN_HEADER, OriginalMessage
-from deadletters.erasure.services import erase_subject
 from deadletters.contents.errors.error_lines import mask_error_line
+from deadletters.erasure.services import erase_subject
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.reports.exports.letters import show_letter
 from deadletters.triage.letters import services
