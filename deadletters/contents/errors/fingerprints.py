@@ -170,7 +170,7 @@ def _hash_custom_key(custom_key: object, text: str, message_type: str, hide: Cal
     return _hash(f"custom:{mask_text(hide(key))}")
 
 
-def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, list[ParsedException]]:
+def _parse_chain(text: str, hide: Callable[[str], str]) -> tuple[str, Sequence[ParsedException]]:
     """Return an error text, masked if it has no application frame, and the exceptions in it."""
     # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
     # stack trace would slow down every move, so it is done only if the message counts.
