@@ -2,13 +2,13 @@
 
 import json
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from itertools import count
 from statistics import mean
 
 import confluent_kafka
 
-from deadletters.models import AlertKind, AlertRule, ConnectorState, DeadLetter
+from deadletters.models import AlertKind, AlertRule, ConnectorState, DeadLetter, GroupFingerprint, Incident
 from deadletters.triage.letters import search
 from tests.bench.brokers import PARTITIONS, run_kafka
 from tests.bench.harness import Bench, Sample
@@ -21,7 +21,7 @@ SOURCES = ("storm", "quiet")
 TRACE_HEADER = "kafka_dlt-exception-stacktrace"
 TRACE_LENGTH = 30_000
 PROBE_SECONDS = 9
-"""This moves through the intervals of imports and alerts, and gives too few errors for a summary to replace them."""
+"""This moves through the intervals of imports and alerts."""
 QUIET_SECONDS = 60
 STAGES = ("letter", "searchable", "alert")
 MAX_DELAY_SECONDS = 15
@@ -31,10 +31,9 @@ MAX_DELAY_SECONDS = 15
 class Probes:
     """Sends failures with new errors to the quiet source, and times each of their `STAGES`."""
 
-    def __init__(self, servers: str, workers: Workers, notifications: Sequence[Mapping[str, str]]) -> None:
+    def __init__(self, servers: str, workers: Workers) -> None:
         self.producer = confluent_kafka.Producer({"bootstrap.servers": servers})
         self.workers = workers
-        self.notifications = notifications
         self.numbers = count()
 
     def send(self) -> str:
@@ -53,7 +52,11 @@ class Probes:
             return letters.exists()
         if stage == "searchable":
             return search.get_current_entries().filter(pk__in=list(letters.values_list("pk", flat=True))).exists()
-        return any(error in each["title"] + each["message"] for each in self.notifications)
+        # A notification that summarises hundreds of incidents names only a few.
+        groups = GroupFingerprint.objects.filter(
+            fingerprint__in=list(letters.values_list("error_fingerprint", flat=True))
+        )
+        return Incident.objects.filter(group_id__in=groups.values("group"), is_announced=True).exists()
 
     def measure(self, should_send: Callable[[], bool]) -> dict[str, list[float]]:
         """Send failures while `should_send` is true. Return the seconds that they took to reach each stage."""
@@ -83,15 +86,14 @@ class Probes:
 def import_storm(bench: Bench) -> None:
     """Time another source's failures, first alone and then until 100,000 records with 30 kB traces are imported."""
     size = bench.size(100_000)
-    with run_kafka() as broker, receive_webhooks() as (url, notifications):
+    with run_kafka() as broker, receive_webhooks() as (url, _notifications):
         for source in SOURCES:
             broker.create_topic(f"{source}-dlt", PARTITIONS)
             broker.create_topic(f"{source}-replay")
         connectors = json.dumps({source: describe_connector(source, broker.servers) for source in SOURCES})
         with run_deployment(BENCH_ALERT_URL=url, BENCH_CONNECTORS=connectors) as workers:
-            for source in SOURCES:
-                AlertRule.objects.create(name=source, source=source, kind=AlertKind.INCIDENT, channel="bench")
-            probes = Probes(broker.servers, workers, notifications)
+            AlertRule.objects.create(name="incidents", kind=AlertKind.INCIDENT, channel="bench")
+            probes = Probes(broker.servers, workers)
             quiet_until = time.monotonic() + QUIET_SECONDS * bench.time_scale
             alone = probes.measure(lambda: time.monotonic() < quiet_until)
 
@@ -116,10 +118,11 @@ def describe_connector(source: str, servers: str) -> dict[str, object]:
 
 
 def build_storm_headers(number: int) -> dict[str, bytes | str]:
-    """Return Spring's headers, with a trace whose further library frames are in no other record."""
+    """Return Spring's headers, with a trace whose error and further frames are in no other record."""
     headers = build_spring_headers(number)
     frames = (f"\tat org.hibernate.internal.Plan{number}.step{step}(Plan.java:{step})\n" for step in count())
     trace = str(headers[TRACE_HEADER]).removesuffix("\t... 10 more\n")
+    trace = trace.replace("Caused by: ", f"Caused by: shop.Storm{number}Exception: ")
     while len(trace) < TRACE_LENGTH:
         trace += next(frames)
     return headers | {TRACE_HEADER: trace, "kafka_dlt-original-topic": "storm"}

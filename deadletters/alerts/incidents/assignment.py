@@ -110,6 +110,7 @@ def _start_incident(rule: AlertRule, group: FailureGroup, at: datetime, *, previ
         group_id=group.pk,
         started_at=at,
         last_failed_at=at,
+        due_at=rule.created_at,  # Ahead of the open incidents, which take turns if one check cannot read them all.
         is_new_error=previous is None and _is_new_error(rule, group),
         regressed_at=previous.regressed_at if previous else None,
     )

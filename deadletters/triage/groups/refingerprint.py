@@ -35,15 +35,22 @@ from deadletters.models import (
 from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT, HAS_UNPARSED_ERROR
 from deadletters.triage.groups import inheritance, regrouping, rollup, shared_holds
 from deadletters.triage.groups.queries.lookup import FingerprintKey
+from deadletters.triage.letters.backlogs import find_newest_work
 from queues.db import fetch_all, uuid_array
 
 BATCH_SIZE = 200
+CHECK_BATCH_SIZE = 1_000
 REFINGERPRINT_SECONDS = 15
 CHECK_SECONDS = 5
 PARSE_SECONDS = 3
 UPGRADE_PERIOD = timedelta(days=30)
 """How long another failing line counts as a part of an upgraded group. New clients report some lines differently."""
 
+_UNCHECKED_SQL = """
+SELECT f.fingerprint FROM deadletters_group_fingerprints f
+ WHERE (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version) AND num_nulls(f.site) = 1
+"""
+"""With IS NULL, the planner could use the index of sites, which has the whole backlog."""
 # A letter that was inserted without a schedule does not get one. One with warnings may have lost it by waiting.
 _AWAITING_ERROR_SQL = """
 SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_get_policy(l) p
@@ -142,13 +149,17 @@ def select_unchecked() -> QuerySet[Any]:
 def check_new_fingerprints() -> int:
     """Give new groups the triage of their predecessors, and return the number of fingerprints that were waiting."""
     deadline = time.monotonic() + CHECK_SECONDS
-    letter_ids = list(select_unchecked()[: 5 * BATCH_SIZE])
+    letter_ids = list(select_unchecked()[:CHECK_BATCH_SIZE])
     upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
     backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
     if not letter_ids or backlog.exists() or select_revised().exists():  # Those may lead to a predecessor.
         return 0
-    letters = _select_errors().filter(pk__in=letter_ids, error_fingerprint_version=VERSION)
-    for letter, fingerprint in _compute_fingerprints(list(letters.order_by("dead_lettered_at")), deadline):
+    newest_ids = []
+    if len(letter_ids) == CHECK_BATCH_SIZE:  # Policies wait for the check.
+        newest_ids = list(select_unchecked().filter(fingerprint__in=find_newest_work(_UNCHECKED_SQL, BATCH_SIZE)))
+    letters = _select_errors().filter(pk__in=[*newest_ids, *letter_ids], error_fingerprint_version=VERSION)
+    in_order = sorted(letters, key=lambda letter: (letter.pk not in newest_ids, letter.dead_lettered_at))
+    for letter, fingerprint in _compute_fingerprints(in_order, deadline):
         # The stored value differs if the masking rules have changed.
         _check_fingerprint(letter, replace(fingerprint, value=letter.error_fingerprint))
     return len(letter_ids)

@@ -21,6 +21,7 @@ from deadletters.models import (
     MinuteTotal,
 )
 from deadletters.triage.letters import descriptions
+from deadletters.triage.letters.backlogs import find_newest_work
 from queues.db import execute, fetch_value
 
 DELTA_BATCH_SIZE = 20_000
@@ -30,6 +31,12 @@ DESCRIBE_SECONDS = 5
 TREND_RETENTION = timedelta(days=90)
 MINUTE_RETENTION = timedelta(hours=25)
 NEW_GROUP_PERIOD = timedelta(hours=24)
+
+_UNTITLED_SQL = """
+SELECT f.group_id FROM deadletters_group_fingerprints f
+ WHERE (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version)
+   AND (SELECT g.title FROM deadletters_failure_groups g WHERE g.group_id = f.group_id) = ''
+"""
 
 
 def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
@@ -60,7 +67,13 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
 def describe_new_groups() -> int:
     """Describe one batch of groups that have no title yet, within `DESCRIBE_SECONDS`. Return their number."""
     deadline = time.monotonic() + DESCRIBE_SECONDS
-    groups = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")[:DESCRIBE_BATCH_SIZE]
+    untitled = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")
+    groups = list(untitled[:DESCRIBE_BATCH_SIZE])
+    if len(groups) == DESCRIBE_BATCH_SIZE:  # An alert waits for the title.
+        newest_ids = find_newest_work(_UNTITLED_SQL, DESCRIBE_BATCH_SIZE)
+        newest = untitled.in_bulk(newest_ids)
+        groups = list(dict.fromkeys([*(newest[pk] for pk in newest_ids if pk in newest), *groups]))
+        del groups[DESCRIBE_BATCH_SIZE:]
     for count, group in enumerate(groups, 1):
         describe_group(group)
         if time.monotonic() >= deadline:

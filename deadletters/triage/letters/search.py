@@ -30,16 +30,14 @@ from deadletters.contents.payloads.page_errors import index_errors
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.triage.letters import descriptions
+from deadletters.triage.letters.backlogs import find_newest_work
 from deadletters.triage.letters.tasks import describe_task
-from queues.db import fetch_all
 from queues.logs import get_logger
 from queues.masking.text import MASK, mask_and_truncate, mask_subject
 
 log = get_logger(__name__)
 
 BATCH_SIZE = 500
-NEWEST_PER_SOURCE = 100
-"""This many of each source's newest letters are masked ahead of a backlog."""
 MAX_INDEXED_LENGTH = 1_000
 """Characters that are searchable in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
@@ -65,24 +63,11 @@ _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message
 _MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
 """Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
 
-# Reads one index entry to find each source, and then its newest letters. The sources take turns in the result.
-_NEWEST_PENDING_SQL = """
-WITH RECURSIVE sources(name) AS (
-    SELECT min(source_table) FROM wh_dead_letters WHERE dead_lettered_at IS NOT NULL
-    UNION ALL
-    SELECT (SELECT min(source_table) FROM wh_dead_letters WHERE dead_lettered_at IS NOT NULL AND source_table > s.name)
-      FROM sources s WHERE s.name IS NOT NULL
-)
-SELECT l.dead_letter_id
-  FROM (SELECT name FROM sources LIMIT 500) s
- CROSS JOIN LATERAL (
-       SELECT dead_letter_id FROM wh_dead_letters
-        WHERE dead_lettered_at IS NOT NULL AND source_table >= s.name AND source_table <= s.name
-        ORDER BY source_table, dead_lettered_at DESC LIMIT %(per_source)s) l
- WHERE (SELECT e.rules_version FROM deadletters_search_entries e WHERE e.dead_letter_id = l.dead_letter_id) = ''
- ORDER BY row_number() OVER (PARTITION BY s.name)
- LIMIT %(limit)s
+_PENDING_SQL = """
+SELECT e.dead_letter_id FROM deadletters_search_entries e
+ WHERE e.dead_letter_id = l.dead_letter_id AND e.rules_version || '' = ''
 """
+"""The concatenation keeps the planner from the index of versions, which has the whole backlog."""
 
 
 def fold(text: str) -> str:
@@ -209,8 +194,7 @@ def _index_fairly(letter_ids: Sequence[UUID], deadline: float) -> int:
     """Index a batch. If it is part of a backlog, first index the newest letters of every source."""
     if len(letter_ids) < BATCH_SIZE:
         return _index_letters(letter_ids, deadline)
-    rows = fetch_all(_NEWEST_PENDING_SQL, {"per_source": NEWEST_PER_SOURCE, "limit": BATCH_SIZE})
-    newest_ids = [row.dead_letter_id for row in rows]
+    newest_ids = find_newest_work(_PENDING_SQL, BATCH_SIZE)
     indexed = _index_letters(newest_ids, deadline)
     if indexed and time.monotonic() >= deadline:
         return indexed

@@ -5,17 +5,21 @@ from django.db import connection
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.alerts.incidents import announcements
 from deadletters.base.filters import LetterFilter
 from deadletters.common import stack_traces
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors.importing import rows
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, FailureGroup
+from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import search
 from deadletters.triage.letters.queries import listing
+from queues.db import fetch_value
 from queues.upkeep import periodic
 from tests.support.connectors import MemoryConnector, build_message
+from tests.support.notifications import check_alerts
 from tests.support.waiting import create_policy
 
 pytestmark = pytest.mark.django_db
@@ -102,6 +106,59 @@ def test_letter_of_another_source_is_indexed_ahead_of_a_backlog(memory, monkeypa
 
     assert list_searchable_sources() == {"memory", "quiet"}
     assert search.has_stale_rows()
+
+
+def build_errors(names):
+    trace = "\tat shop.Listener.run(Listener.java:1)"
+    return [
+        build_message(identity=name, failure=Failure(message=f"shop.{name}Error: no", trace=trace)) for name in names
+    ]
+
+
+@pytest.fixture(params=[0, 4, 8], ids="{} before".format)
+def quiet_group(request, memory, monkeypatch):
+    """The only group of one source, which arrives among eight of another. One pass describes or checks two."""
+    monkeypatch.setattr(rollup, "DESCRIBE_BATCH_SIZE", 2)
+    monkeypatch.setattr(refingerprint, "CHECK_BATCH_SIZE", 2)
+    monkeypatch.setattr(refingerprint, "BATCH_SIZE", 2)
+    storm = build_errors("ABCDEFGH")
+    batches = [(memory, storm[: request.param]), (MemoryConnector("quiet"), build_errors(["Quiet"]))]
+    for connector, messages in [*batches, (memory, storm[request.param :])]:
+        store_messages(connector, messages)
+        fetch_value("SELECT deadletters_roll_up_groups(1000, 0)")
+    return FailureGroup.objects.get(sample_line__contains="Quiet")
+
+
+def test_group_of_another_source_gets_its_title_ahead_of_a_backlog(quiet_group):
+    rollup.describe_new_groups()
+
+    assert "QuietError" in FailureGroup.objects.exclude(title="").values_list("title", flat=True)
+    assert FailureGroup.objects.filter(title="").count() == 7
+
+
+def test_group_of_another_source_is_checked_for_its_policy_ahead_of_a_backlog(quiet_group):
+    refingerprint.check_new_fingerprints()
+
+    assert quiet_group.fingerprints.get().site is not None
+    assert refingerprint.select_unchecked().exists()
+
+
+def test_new_incident_is_announced_ahead_of_more_open_ones_than_a_check_reads(memory, settings, monkeypatch):
+    settings.DEADLETTERS = settings.DEADLETTERS | {
+        "BASE_URL": "https://shop.example",
+        "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"},
+    }
+    check_alerts()
+    store_messages(memory, build_errors("ABCD"))
+    refingerprint.update_groups()
+    check_alerts()
+    monkeypatch.setattr(announcements, "MAX_FINDINGS", 1)
+
+    store_messages(MemoryConnector("quiet"), build_errors(["Quiet"]))
+    refingerprint.update_groups()
+
+    (notification,) = check_alerts()
+    assert "QuietError" in notification.body
 
 
 class Clock:
