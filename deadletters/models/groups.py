@@ -45,6 +45,7 @@ class FailureGroup(models.Model):
         location: Where in the code the error was raised.
         message_type: The type of the sample letter. For those of all letters, see `groups.queries.group_types`.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
+        is_finished: No letter is open, held or recovering, unless a pending delta says so.
         held_sources, muted_sources, fixed_sources: If a user with limited permissions held, muted or marked the group
             as fixed, the sources whose letters that decision covers. NULL for every source.
         held_with: The groups whose holds this group shares, unless it has its own. See `groups.shared_holds`.
@@ -70,6 +71,7 @@ class FailureGroup(models.Model):
     last_seen_at = models.DateTimeField(db_default=Now())
     letters = models.BigIntegerField(db_default=0, editable=False)
     open_letters = models.BigIntegerField(db_default=0, editable=False)
+    is_finished = models.BooleanField(db_default=False, editable=False)
 
     state = models.TextField(choices=GroupState, db_default=GroupState.NEW)
     state_at = models.DateTimeField(db_default=Now())
@@ -112,6 +114,10 @@ class FailureGroup(models.Model):
             # For the sort orders of the group list.
             models.Index(name="deadletters_groups_last_seen", fields=["-last_seen_at", "-group_id"]),
             models.Index(name="deadletters_groups_most_open", fields=["-open_letters", "-group_id"]),
+            # For the overview.
+            models.Index(
+                name="deadletters_groups_unfinished", fields=["-last_seen_at"], condition=Q(is_finished=False)
+            ),
             # For applying a group's hold to its new letters.
             models.Index(
                 name="deadletters_groups_held",

@@ -9,28 +9,65 @@ from uuid import UUID
 
 from deadletters.base.display import visits
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED
-from deadletters.models import Decision, Disposition, FailureGroup
+from deadletters.models import Decision, Disposition, FailureGroup, GroupState, RunState
 from deadletters.triage.groups.queries import counts, lookup, sources
-from deadletters.triage.groups.queries.waits import GroupWait, count_waits
-from queues.db import fetch_all
+from deadletters.triage.groups.queries.waits import MAX_KINDS, GroupWait, count_waits
+from queues.db import Row, fetch_all
 
 MAX_GROUPS = 200
-"""The number of groups whose letters are examined, most recently seen first."""
+"""The number of unfinished groups that can be listed, most recently seen first."""
 TOP_GROUPS = 5
+SAMPLE_SIZE = 100
+"""The letters that the overview decides, unless its top groups have more kinds. See `groups.queries.waits`."""
 RECENT_PERIOD = timedelta(hours=24)
-MAX_RECOVERIES = 10_000
+TOP_RECOVERIES = 1_000
 """The number of latest recoveries among which the successful ones are counted. It also limits given-up letters."""
+MAX_RECOVERIES = 10_000
+"""The same limit, if the user asks for more."""
 
+_IS_LISTED = f"""
+c.n > 0 AND c.recovery_status IN ({OPEN}, {RECOVERING}, {HELD}) AND %(source)s IN ('', c.source_table)
+AND c.operator_disposition <> {Disposition.HOLD_INDEFINITELY}
+AND NOT deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources, ARRAY[c.source_table], %(now)s)
+"""
+
+# may_need_person only says where to look first. Letters with a time for their retry are left to a person if a run has
+# paused itself, or if the build with their fix is overdue. "OFFSET 0" forces a lookup by key.
 _UNFINISHED_SQL = f"""
-SELECT g.group_id
-  FROM deadletters_group_totals t
-  JOIN deadletters_group_fingerprints f USING (fingerprint, version)
-  JOIN deadletters_failure_groups g USING (group_id)
- WHERE t.recovery_status IN ({OPEN}, {RECOVERING}, {HELD}) AND t.n > 0 AND %(source)s IN ('', t.source_table)
-   AND t.operator_disposition <> {Disposition.HOLD_INDEFINITELY}
-   AND NOT deadletters_is_muted(
-           g.muted_until, g.muted_until_generation, g.muted_sources, ARRAY[t.source_table], %(now)s)
- GROUP BY g.group_id ORDER BY g.last_seen_at DESC, g.group_id LIMIT %(limit)s
+WITH rolled_up AS (
+    SELECT g.group_id, g.last_seen_at, g.state, own.letters
+      FROM deadletters_failure_groups g
+     CROSS JOIN LATERAL (
+           SELECT sum(c.n) AS letters
+             FROM deadletters_group_fingerprints f
+            CROSS JOIN LATERAL (SELECT * FROM deadletters_group_counts c
+                                 WHERE c.fingerprint = f.fingerprint AND c.version = f.version OFFSET 0) c
+            WHERE f.group_id = g.group_id AND {_IS_LISTED}) own
+     WHERE NOT g.is_finished AND own.letters > 0
+     ORDER BY g.last_seen_at DESC LIMIT %(limit)s
+), pending AS (
+    SELECT g.group_id, g.last_seen_at, g.state, c.n
+      FROM deadletters_group_deltas c
+     CROSS JOIN LATERAL (
+           SELECT g.* FROM deadletters_group_fingerprints f JOIN deadletters_failure_groups g USING (group_id)
+            WHERE f.fingerprint = c.fingerprint AND f.version = c.version OFFSET 0) g
+     WHERE {_IS_LISTED}
+), unfinished AS (
+    SELECT group_id, last_seen_at, state, sum(letters) AS letters
+      FROM (SELECT * FROM rolled_up UNION ALL SELECT * FROM pending) g
+     GROUP BY 1, 2, 3 ORDER BY last_seen_at DESC, group_id LIMIT %(limit)s
+), kinds AS (
+    SELECT group_id, count(*) AS kinds, bool_or(is_scheduled) AS has_scheduled,
+           bool_or(NOT is_scheduled AND NOT is_held) AS has_unscheduled
+      FROM deadletters_list_wait_kinds(ARRAY(SELECT group_id FROM unfinished), %(source)s, '', {MAX_KINDS})
+     GROUP BY 1
+)
+SELECT group_id, coalesce(kinds, 0) AS kinds, has_scheduled,
+       has_unscheduled OR state = '{GroupState.FIXED}' OR EXISTS (
+           SELECT FROM deadletters_recovery_runs WHERE state = '{RunState.PAUSED}' AND pause_reason <> ''
+       ) AS may_need_person
+  FROM unfinished LEFT JOIN kinds USING (group_id)
+ ORDER BY last_seen_at < %(since)s, letters DESC, last_seen_at DESC, group_id
 """  # noqa: S608 - built from constants
 
 # Returns at least one row, which has no group if nothing was recovered.
@@ -56,8 +93,12 @@ WITH ended AS MATERIALIZED (
              WHERE recovery_status = {GIVEN_UP} AND given_up_at >= %(since)s
              ORDER BY given_up_at DESC LIMIT %(limit)s) l
 )
-SELECT * FROM (SELECT count(*) AS scanned FROM ended) s CROSS JOIN given_up LEFT JOIN by_group ON true
- ORDER BY recovered + redelivered DESC, group_id
+SELECT *
+  FROM (SELECT count(*) AS scanned FROM ended) s CROSS JOIN given_up
+ CROSS JOIN (SELECT count(*) AS groups, coalesce(sum(recovered), 0)::bigint AS all_recovered,
+                    coalesce(sum(redelivered), 0)::bigint AS all_redelivered FROM by_group) totals
+  LEFT JOIN by_group ON true
+ ORDER BY recovered + redelivered DESC, group_id LIMIT %(groups)s
 """  # noqa: S608 - built from constants
 
 
@@ -137,19 +178,55 @@ def _is_sampled(waits: Sequence[GroupWait]) -> bool:
 
 
 class Backlog(NamedTuple):
-    """The groups with unfinished letters, which can be in both lists. `is_partial` if there are over `MAX_GROUPS`."""
+    """The groups with unfinished letters, which can be in both lists.
+
+    Attributes:
+        is_partial: Some groups were not checked, so either list may lack some.
+        can_check_more: `check_all` would check more groups.
+    """
 
     needing_person: Sequence[BacklogRow]
     automatic: Sequence[BacklogRow]
     is_partial: bool
+    can_check_more: bool
 
 
-def get_backlog(*, now: datetime, source: str | None = None, previous_visit: datetime | None = None) -> Backlog:
-    """Return the unmuted groups: first those whose letters failed within `RECENT_PERIOD`, and then the largest."""
-    found = fetch_all(_UNFINISHED_SQL, {"source": source or "", "now": now, "limit": MAX_GROUPS + 1})
-    group_ids = [row.group_id for row in found[:MAX_GROUPS]]
+def _check_top_groups(candidates: Sequence[Row], *, source: str | None, now: datetime) -> dict[UUID, list[GroupWait]]:
+    """Return the waits of the groups that are likely to head the two lists, and of as many others as cost little.
+
+    If that leaves room under "Needs a person", every group that may belong there is checked too.
+    """
+    suspects = [row for row in candidates if row.may_need_person]
+    others = [row for row in candidates if not row.may_need_person]
+    scheduled = [row for row in candidates if row.has_scheduled]
+    chosen = {row.group_id: row.kinds for row in [*suspects[:TOP_GROUPS], *scheduled[:TOP_GROUPS]]}
+    for row in [row for row in [*suspects, *others] if row.group_id not in chosen]:
+        if 2 * (sum(chosen.values()) + row.kinds) > SAMPLE_SIZE:  # Each kind takes two letters.
+            break
+        chosen[row.group_id] = row.kinds
+    waits = count_waits(chosen, source=source, now=now, sample_size=SAMPLE_SIZE)
+    if sum(any(wait.needs_person for wait in group_waits) for group_waits in waits.values()) < TOP_GROUPS:
+        remaining = [row.group_id for row in suspects if row.group_id not in waits]
+        waits |= count_waits(remaining, source=source, now=now, sample_size=0)
+    return waits
+
+
+def get_backlog(
+    *, now: datetime, source: str | None = None, previous_visit: datetime | None = None, check_all: bool = False
+) -> Backlog:
+    """Return the unmuted groups: first those whose letters failed within `RECENT_PERIOD`, and then the largest.
+
+    Deciding letters is expensive, so only `check_all` does that for each of the `MAX_GROUPS`.
+    """
+    params = {"source": source or "", "now": now, "since": now - RECENT_PERIOD, "limit": MAX_GROUPS + 1}
+    found = fetch_all(_UNFINISHED_SQL, params)
+    candidates = found[:MAX_GROUPS]
+    if check_all:
+        waits = count_waits([row.group_id for row in candidates], source=source, now=now)
+    else:
+        waits = _check_top_groups(candidates, source=source, now=now)
+    group_ids = [row.group_id for row in candidates if row.group_id in waits]
     groups = lookup.get_groups_with_notes(group_ids)
-    waits = count_waits(group_ids, source=source, now=now)
     letter_counts = counts.count_by_group(group_ids)
     if source and previous_visit:
         changes = sources.get_changes(source, previous_visit, limit=MAX_GROUPS, group_ids=group_ids)
@@ -176,7 +253,8 @@ def get_backlog(*, now: datetime, source: str | None = None, previous_visit: dat
     return Backlog(
         needing_person=list_rows({wait for wait in all_waits if wait.needs_person}),
         automatic=list_rows({wait for wait in all_waits if wait.is_automatic}),
-        is_partial=len(found) > MAX_GROUPS,
+        is_partial=len(waits) < len(found),
+        can_check_more=len(waits) < len(candidates),
     )
 
 
@@ -191,10 +269,11 @@ class RecoveredGroup(NamedTuple):
 
 
 class Recoveries(NamedTuple):
-    """The totals of all groups, and the largest groups. `is_partial` if `MAX_RECOVERIES` was reached.
+    """The totals of all groups, and the largest groups. `is_partial` if not all recoveries were read.
 
     Attributes:
         given_up: The letters given up within `RECENT_PERIOD`. The first of them failed at `given_up_failed_since`.
+        limit: The most recoveries, and the most given-up letters, that were read.
     """
 
     recovered: int
@@ -205,24 +284,32 @@ class Recoveries(NamedTuple):
     given_up: int
     given_up_failed_since: datetime | None
     is_given_up_partial: bool
+    limit: int
+
+    @property
+    def can_count_more(self) -> bool:
+        return (self.is_partial or self.is_given_up_partial) and self.limit < MAX_RECOVERIES
 
 
-def get_recoveries(*, now: datetime, source: str | None = None) -> Recoveries:
+def get_recoveries(*, now: datetime, source: str | None = None, check_all: bool = False) -> Recoveries:
     """Count the letters recovered or given up within `RECENT_PERIOD`, unless they have been reopened since."""
-    found = fetch_all(_RECOVERED_SQL, {"source": source or "", "since": now - RECENT_PERIOD, "limit": MAX_RECOVERIES})
-    rows = [row for row in found if row.group_id]
-    groups = FailureGroup.objects.in_bulk([row.group_id for row in rows[:TOP_GROUPS]])
+    limit = MAX_RECOVERIES if check_all else TOP_RECOVERIES
+    params = {"source": source or "", "since": now - RECENT_PERIOD, "limit": limit, "groups": TOP_GROUPS}
+    rows = fetch_all(_RECOVERED_SQL, params)
+    totals = rows[0]
+    groups = FailureGroup.objects.in_bulk([row.group_id for row in rows if row.group_id])
     return Recoveries(
-        recovered=sum(row.recovered for row in rows),
-        redelivered=sum(row.redelivered for row in rows),
+        recovered=totals.all_recovered,
+        redelivered=totals.all_redelivered,
         rows=[
             RecoveredGroup(groups[row.group_id], row.recovered, row.redelivered, row.failed_since, row.ended_at)
             for row in rows
             if row.group_id in groups
         ],
-        other_groups=len(rows) - len(groups),
-        is_partial=found[0].scanned == MAX_RECOVERIES,
-        given_up=found[0].given_up,
-        given_up_failed_since=found[0].given_up_failed_since,
-        is_given_up_partial=found[0].given_up_scanned == MAX_RECOVERIES,
+        other_groups=totals.groups - len(groups),
+        is_partial=totals.scanned == limit,
+        given_up=totals.given_up,
+        given_up_failed_since=totals.given_up_failed_since,
+        is_given_up_partial=totals.given_up_scanned == limit,
+        limit=limit,
     )

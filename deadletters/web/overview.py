@@ -43,7 +43,16 @@ def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> tren
 
 
 def _load_groups(request: HttpRequest, now: datetime, source: str | None) -> Any:
-    return backlog.get_backlog(now=now, source=source, previous_visit=visits.get_previous_visit(request.session))
+    previous_visit = visits.get_previous_visit(request.session)
+    return backlog.get_backlog(now=now, source=source, previous_visit=previous_visit, check_all=_wants_all(request))
+
+
+def _load_recovered(request: HttpRequest, now: datetime, source: str | None) -> Any:
+    return backlog.get_recoveries(now=now, source=source, check_all=_wants_all(request))
+
+
+def _wants_all(request: HttpRequest) -> bool:
+    return bool(request.GET.get("groups"))
 
 
 def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> dict[str, Any]:
@@ -85,10 +94,7 @@ SECTIONS = {
     ),
     "failures": SectionDefinition(gettext_noop("Failures"), _load_chart),
     "groups": SectionDefinition(gettext_noop("Unfinished letters"), _load_groups),
-    "recovered": SectionDefinition(
-        gettext_noop("Recovered in the last 24 hours"),
-        lambda _request, now, source: backlog.get_recoveries(now=now, source=source),
-    ),
+    "recovered": SectionDefinition(gettext_noop("Recovered in the last 24 hours"), _load_recovered),
     "activity": SectionDefinition(gettext_noop("Since your last visit"), _load_activity),
     "runs": SectionDefinition(
         gettext_noop("Active runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
@@ -169,6 +175,6 @@ def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load
         "name": name,
         "title": definition.title,
         "template": f"deadletters/overview/_{name}.html",
-        "max_groups": backlog.MAX_GROUPS if request.GET.get("groups") else backlog.TOP_GROUPS,
+        "max_groups": backlog.MAX_GROUPS if _wants_all(request) else backlog.TOP_GROUPS,
         "result": load_section(name, lambda: definition.load(request, now, source)) if load else None,
     }

@@ -73,7 +73,10 @@ class Timetable:
 
 
 def get_timetable(entry: Entry) -> Timetable:
-    """Return an entry's timetable, as an administrator or `beat_schedule` has changed it. Makes at most one query."""
+    """Return an entry's timetable, as an administrator or `beat_schedule` has changed it.
+
+    Makes at most one query, and another for a solar or clocked schedule.
+    """
     overrides = _get_overrides(entry, current_app)
     intervals = [override["schedule"] for override in overrides.values()] or [entry.interval_seconds]
     configured = [schedules.maybe_schedule(interval) for interval in intervals]
@@ -83,7 +86,7 @@ def get_timetable(entry: Entry) -> Timetable:
         return Timetable(schedules=configured)
     from django_celery_beat import models
 
-    rows = models.PeriodicTask.objects.filter(task=entry.task).select_related("interval", "crontab", "solar", "clocked")
+    rows = models.PeriodicTask.objects.filter(task=entry.task).select_related("interval", "crontab")
     if overrides and entry.name not in overrides:  # The row of a renamed override replaces the default row.
         rows = rows.exclude(Exists(rows.filter(name__in=overrides)), name=entry.name)
     active = list(rows.filter(enabled=True).exclude(expires__lte=Now()).exclude(start_time__gt=Now()))

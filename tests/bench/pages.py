@@ -5,6 +5,7 @@ A time covers one request through all middleware, using Django's test client.
 
 import json
 import math
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -44,6 +45,7 @@ from tests.support.seeding.views import fill_views
 
 RARE_TEXT = "quartzwombat"
 RARE_VALUE = "basaltheron"
+MAX_GROUPS = 2_000
 PAYLOAD_LETTERS = 100_000
 REQUESTS_PER_REPEAT = 5
 STORAGE = """
@@ -85,10 +87,14 @@ def pages(bench: Bench) -> None:
     admin_times = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
     for name, milliseconds in admin_times.items():
         admin = bench.report(f"admin {name}", "ms", [Sample(value) for value in milliseconds])
-        bench.check(f"admin / {name}", admin / times[name], at_least=10)
+        bench.check(f"admin / {name}", admin / times[name], at_least=15 if name == "list" else 10)
+    bench.check("overview / list", times["overview"] / times["list"], at_most=2)
     # Common attributes and affected subjects read many letters. They load separately and are exempt from the target.
-    slowest = max((name for name in times if "attributes" not in name and "affected" not in name), key=times.get)
-    bench.check(f"{slowest} / list", times[slowest] / times["list"], at_most=3)
+    ratios = {name: times[name] / times["list"] for name in times if not re.search("attributes|affected", name)}
+    slowest, *others = sorted(ratios, key=ratios.get, reverse=True)
+    for name in [slowest, *(name for name in others if ratios[name] > 3)]:
+        bench.check(f"{name} / list", ratios[name], at_most=3)
+    measure("overview, all groups on request", f"{reverse('deadletters:overview_section', args=['groups'])}?groups=all")
 
     url = f"{reverse('deadletters:affected_list')}?group={create_large_group(bench.letters // 10).pk}"
     if "data-limit" in client.get(url, headers={"hx-request": "true"}).text:
@@ -139,9 +145,8 @@ def report_storage(bench: Bench) -> None:
 def seed(count: int) -> DeadLetter:
     """Create letters, runs and audit entries. Return the oldest letter, which alone has RARE_TEXT and RARE_VALUE."""
     call_command("flush", interactive=False, verbosity=0)
-    seed_letters(
-        count=count, groups=max(count // 100, 100), on_progress=lambda n: print(f"{n:,} letters", file=sys.stderr)
-    )
+    groups = min(max(count // 100, 100), MAX_GROUPS)
+    seed_letters(count=count, groups=groups, on_progress=lambda n: print(f"{n:,} letters", file=sys.stderr))
     print(f"Built the search index in {timed(fill_views):.1f} s", file=sys.stderr)
     newest_first = DeadLetter.objects.newest_first()
     failed_at = newest_first.last().dead_lettered_at - timedelta(days=1)

@@ -2,11 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
+from functools import cache
+from typing import Any
 
 from django.contrib.postgres.aggregates import BoolOr
-from django.db.models import Case, Count, F, Max, Min, Q, Sum, TextField, Value, When
+from django.db.models import Case, Count, F, Max, Min, Q, QuerySet, Sum, TextField, Value, When
 from django.db.models.functions import Now
 from django.db.models.lookups import Exact
 
@@ -77,8 +79,8 @@ def has_workers(connector: Connector | None) -> bool:
     return isinstance(connector, WorkerConnector)
 
 
-def summarize_workers() -> Mapping[str, WorkerSummary]:
-    """Return a mapping that has a summary for any source name. Makes one query."""
+@cache  # Building this queryset takes several times as long as running it.
+def _select_summaries() -> QuerySet[Any, Any]:
     min_build, max_build = Min("build", filter=IS_LIVE), Max("build", filter=IS_LIVE)
     totals = {
         "live": Count("pk", filter=IS_LIVE),
@@ -94,8 +96,15 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
         "last_dropper_id": Max("pk", filter=_HAS_DROPPED),
         "is_behind": BoolOr(Q(source__in=Reception.objects.behind().values("source"))),
     }
-    rows = SourceWorker.objects.values_list("source").annotate(**{f"_{name}": totals[name] for name in totals})
-    summaries = {source: WorkerSummary(**dict(zip(totals, values, strict=True))) for source, *values in rows}
+    return SourceWorker.objects.values("source").annotate(**{f"_{name}": totals[name] for name in totals})
+
+
+def summarize_workers() -> Mapping[str, WorkerSummary]:
+    """Return a mapping that has a summary for any source name. Makes one query."""
+    summaries = {
+        row["source"]: WorkerSummary(**{field.name: row[f"_{field.name}"] for field in fields(WorkerSummary)})
+        for row in _select_summaries().all()
+    }
     return defaultdict(WorkerSummary, summaries)
 
 

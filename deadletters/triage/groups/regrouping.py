@@ -8,6 +8,7 @@ from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.base.rights import combine_sources
+from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.models import (
     Alert,
     DeadLetter,
@@ -82,8 +83,11 @@ def save_regrouped(group: FailureGroup) -> None:
     for fingerprint, version in group.fingerprints.values_list("fingerprint", "version"):
         condition |= Q(fingerprint=fingerprint, version=version)
     counts = GroupCount.objects.filter(condition).aggregate(
-        total=Sum("n", default=0), open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0)
+        total=Sum("n", default=0),
+        open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0),
+        unfinished=Sum("n", filter=Q(recovery_status__in=UNRESOLVED, n__gt=0), default=0),
     )
     group.letters, group.open_letters = counts["total"], counts["open"]
+    group.is_finished = not counts["unfinished"]
     group.row_version += 1
     group.save()

@@ -1,19 +1,17 @@
 """The overview's lists of what needs a person, what automation handles, and what has been recovered."""
 
 from datetime import timedelta
-from functools import partial
 
 import pytest
 from django.utils import timezone
 
-from deadletters.lifecycle.rules import OPEN, RECOVERED, REDELIVERED
-from deadletters.models import DeadLetter, Occurrence
+from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, REDELIVERED
+from deadletters.models import DeadLetter, FailureGroup, GroupState, Occurrence, RunState
 from deadletters.reports import backlog
-from deadletters.triage.groups import refingerprint
-from deadletters.triage.groups.queries.waits import count_waits
+from deadletters.triage.groups import refingerprint, rollup
 from tests.db.triage.groups.test_waits import TOMORROW, create_scheduled
-from tests.support.factories import create_letter
-from tests.support.grouping import create_group, get_row_titles
+from tests.support.factories import create_letter, create_run
+from tests.support.grouping import add_letter, create_group, get_row_titles
 from tests.support.html import get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW, count_listed_letters, get_section, get_section_value
 from tests.web.common.test_health import run_scheduled
@@ -23,7 +21,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.mark.parametrize(("manual", "counts"), [(1, ["1", "5"]), (3, ["2+", "2+"])])
 def test_manual_letters_are_separated_from_the_scheduled_ones_of_their_group(page, monkeypatch, manual, counts):
-    monkeypatch.setattr(backlog, "count_waits", partial(count_waits, sample_size=0))
+    monkeypatch.setattr(backlog, "SAMPLE_SIZE", 0)
     payments = create_scheduled(6)[:manual]
     DeadLetter.objects.filter(pk__in=[each.pk for each in payments]).update(cause="terminal", next_recovery_at=None)
 
@@ -43,6 +41,96 @@ def test_no_all_clear_is_given_for_groups_that_were_not_checked(page, monkeypatc
 
     monkeypatch.setattr(backlog, "MAX_GROUPS", 0)
     assert not select(get_section(page, "groups"), ".all-clear")
+
+
+@pytest.fixture
+def one_group_at_first(monkeypatch):
+    monkeypatch.setattr(backlog, "TOP_GROUPS", 1)
+    monkeypatch.setattr(backlog, "SAMPLE_SIZE", 0)
+
+
+def create_scheduled_groups(count):
+    groups = [create_group(2) for _ in range(count)]
+    DeadLetter.objects.update(next_recovery_at=TOMORROW, fingerprint_checked_at=timezone.now())
+    return groups
+
+
+def create_old_manual_group():
+    group = create_group(last_seen_at=timezone.now() - timedelta(days=3))
+    DeadLetter.objects.filter(error_line=group.sample_line).update(cause="terminal", next_recovery_at=None)
+    return group
+
+
+def list_needing_person(client):
+    return [row.group for row in get_section_value(client, "groups").needing_person]
+
+
+@pytest.mark.usefixtures("one_group_at_first")
+def test_small_old_group_that_needs_a_person_is_found_among_automatic_ones(page):
+    create_scheduled_groups(3)
+    manual = create_old_manual_group()
+
+    assert list_needing_person(page) == [manual]
+
+
+@pytest.mark.usefixtures("one_group_at_first")
+def test_groups_in_a_manual_run_do_not_hide_one_that_needs_a_person(page):
+    create_scheduled_groups(3)
+    DeadLetter.objects.update(cause="terminal", next_recovery_at=None)
+    create_run(list(DeadLetter.objects.all()), state=RunState.RUNNING, starts_at=timezone.now())
+    manual = create_old_manual_group()
+
+    assert list_needing_person(page) == [manual]
+
+
+@pytest.mark.usefixtures("one_group_at_first")
+def test_scheduled_group_whose_fix_is_overdue_is_found(page):
+    overdue, *_others = create_scheduled_groups(3)
+    long_ago = timezone.now() - timedelta(days=2)
+    FailureGroup.objects.filter(pk=overdue.pk).update(
+        state=GroupState.FIXED, fixed_in_generation="next", state_at=long_ago, last_seen_at=long_ago
+    )
+
+    assert list_needing_person(page) == [overdue]
+
+
+@pytest.mark.usefixtures("one_group_at_first")
+def test_all_clear_needs_a_check_of_every_group_which_is_one_click_away(page):
+    create_scheduled_groups(2)
+    run_scheduled()
+    response = page.get(OVERVIEW)
+    assert not select(response, ".all-clear")
+
+    response = page.get(*get_links(response, "#check-more"))
+
+    assert select(response, ".all-clear")
+    assert len(get_row_titles(response)) == 2
+
+
+def test_finished_group_is_listed_as_soon_as_a_letter_arrives(page):
+    group = create_group()
+    DeadLetter.objects.update(recovery_status=GIVEN_UP)
+    rollup.roll_up()
+    assert list_needing_person(page) == []
+
+    add_letter(group, cause="terminal")
+    assert list_needing_person(page) == [group]
+
+    rollup.roll_up()
+    assert list_needing_person(page) == [group]
+
+
+def test_more_recoveries_are_counted_on_request(page, monkeypatch):
+    monkeypatch.setattr(backlog, "TOP_RECOVERIES", 2)
+    for _ in range(3):
+        create_letter(status=RECOVERED, dead_lettered_at=timezone.now() - timedelta(hours=5))
+    refingerprint.update_groups()
+    response = page.get(OVERVIEW)
+    assert get_text(response, ".recovered-total b") == "2+"
+
+    response = page.get(*get_links(response, "#overview-recovered .backlog-more"))
+
+    assert get_text(response, ".recovered-total b") == "3"
 
 
 def test_recent_failure_comes_before_a_larger_old_group_which_is_one_click_away(page, monkeypatch):

@@ -258,7 +258,7 @@ BEGIN
 
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
-           letters = n.letters, open_letters = n.open,
+           letters = n.letters, open_letters = n.open, is_finished = n.unfinished = 0,
            state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
            state_at = coalesce(s.regressed_at, g.state_at),
            -- A delta has only the last failure of its minute.
@@ -282,7 +282,9 @@ BEGIN
              GROUP BY f.group_id) s
      CROSS JOIN LATERAL (
            SELECT coalesce(sum(c.n), 0) AS letters,
-                  coalesce(sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}), 0) AS open
+                  coalesce(sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}), 0) AS open,
+                  count(*) FILTER (WHERE c.n > 0 AND c.recovery_status IN (
+                      {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})) AS unfinished
              FROM deadletters_group_fingerprints f
             CROSS JOIN LATERAL (
                   SELECT c.n, c.recovery_status FROM deadletters_group_counts c

@@ -8,7 +8,7 @@ all sources.
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import NamedTuple
 from uuid import UUID
 
@@ -115,7 +115,7 @@ def get_history(
         in_group = f"""fingerprint = ANY (ARRAY(SELECT fingerprint {fingerprints}))
                        AND (fingerprint, version) IN (SELECT fingerprint, version {fingerprints})"""
     sql = f"""
-        SELECT at, generation, sum(occurrence_count)::bigint AS failures
+        SELECT date_part('epoch', at) AS seconds, generation, sum(occurrence_count)::bigint AS failures
           FROM (SELECT hour AS at, generation, source_table, occurrence_count FROM {hours}
                  WHERE {in_group} AND hour >= %(since)s AND hour < %(minutes_since)s
                 UNION ALL
@@ -126,7 +126,9 @@ def get_history(
                        generation, source_table, occurrence_count
                   FROM deadletters_group_deltas WHERE {in_group} AND minute >= %(since)s) t
          WHERE source_table = coalesce(%(source)s, source_table)
-         GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
+         GROUP BY at, generation HAVING sum(occurrence_count) > 0 ORDER BY at, generation
     """  # noqa: S608 - built from constants
     params = {"since": since, "minutes_since": minutes_since, "group_id": group_id, "source": source}
-    return [FailureCount(**row._asdict()) for row in fetch_all(sql, params)]
+    # There can be thousands of rows, and Django parses a timestamp ten times as slowly as a number.
+    rows = fetch_all(sql, params)
+    return [FailureCount(datetime.fromtimestamp(row.seconds, UTC), row.generation, row.failures) for row in rows]

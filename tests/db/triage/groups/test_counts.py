@@ -10,6 +10,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 
+from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import (
     DeadLetter,
@@ -85,6 +86,9 @@ def assert_group_totals_match():
         " CROSS JOIN LATERAL (VALUES ('all', true), ('open', t.recovery_status = 0)) AS k (kind, counts)"
         " WHERE k.counts GROUP BY 1, 2"
     )
+    unfinished = DeadLetter.objects.filter(recovery_status__in=UNRESOLVED).values("error_fingerprint")
+    groups = FailureGroup.objects.all()
+    assert set(groups.filter(is_finished=False)) == set(groups.filter(fingerprints__fingerprint__in=unfinished))
 
 
 SUBJECTS = [("order", "42"), ("customer", "ada")]
