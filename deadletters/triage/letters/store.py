@@ -28,7 +28,7 @@ from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules
 from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.lifecycle.transitions import withdraw_cancelled
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter
 from queues import outbox
 from queues.conf import conf
 from queues.core.dead_letters import (
@@ -48,6 +48,9 @@ from queues.models import Perspective
 COUNTS_TIMEOUT_SECONDS = 0.5
 """The drain loop, which also renews leases, waits while counts are stored."""
 
+_UNRESOLVED_RANGE = (int(min(UNRESOLVED)), int(max(UNRESOLVED)))
+"""These statuses are consecutive. With a list of them, the index of perspectives would not stop a scan early."""
+
 # An unresolved letter accounts for at most one dead event, so twice the limit is enough to count up to the limit.
 _GIVEN_UP_SQL = """
 SELECT p.key, least(%(limit)s, (
@@ -60,7 +63,7 @@ SELECT p.key, least(%(limit)s, (
        SELECT ARRAY(SELECT deadletters_get_event_id(l) FROM wh_dead_letters l
                      WHERE left(l.perspective_name, 200) = p.key AND l.perspective_name = p.key
                        AND l.source_table = 'wh_perspective_events'
-                       AND l.recovery_status = ANY (%(statuses)s::integer[])
+                       AND l.recovery_status BETWEEN %(first)s AND %(last)s
                      ORDER BY l.recovery_status LIMIT %(limit)s + 1) AS event_ids
        OFFSET 0) unresolved
  WHERE cardinality(unresolved.event_ids) <= %(limit)s
@@ -177,14 +180,15 @@ class Store:
             source_table=PERSPECTIVES,
             indexed_name=OuterRef("key"),
             perspective_name=OuterRef("key"),
-            recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD),
+            recovery_status__range=_UNRESOLVED_RANGE,
         )
         first = letters.order_by("recovery_status").values("recovery_status")[:1]  # Ordering selects the index.
         return set(Perspective.objects.alias(first=first).filter(first__isnull=False).values_list("key", flat=True))
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
         """Count up to `limit` of each perspective's dead events whose letters are closed or purged, by key."""
-        rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "statuses": [int(status) for status in UNRESOLVED]})
+        first, last = _UNRESOLVED_RANGE
+        rows = fetch_all(_GIVEN_UP_SQL, {"limit": limit, "first": first, "last": last})
         return {row.key: row.events for row in rows}
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
