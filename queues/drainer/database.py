@@ -16,6 +16,8 @@ from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
 from queues.db import create_connection, fetch_value, use_unpooled_connection
 
+MAX_TIMEOUT_MS = 2**31 - 1
+
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))
        || coalesce('; SELECT ' || string_agg(format('set_config(%L, %L, false)', name, setting), ', '), '')
@@ -23,6 +25,7 @@ SELECT format('RESET ALL; SET role = %L', current_setting('role'))
  WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
 """
 _MARK_TRANSACTION = "SET LOCAL queues.in_delivery = 'on'"
+_READ_MARK = "SELECT pg_catalog.current_setting('queues.in_delivery', true)"
 # A plain SET outlives its transaction only if that commits. The drainer resets it before its own commit.
 _DETECT_COMMIT = "SET queues.handler_committed = 'on'"
 
@@ -114,30 +117,40 @@ class Session:
         (handler_committed,) = row
         return bool(handler_committed == "on")
 
-    def check_transaction(self, *, is_shared: bool, query: str | None = None) -> Any:
+    def check_transaction(self, *, is_shared: bool) -> None:
         """Verify that an atomic handler left its transaction intact, and undo its SET statements.
-
-        Args:
-            is_shared: Other messages may join the transaction.
-            query: Follows in the same round trip, and its first value is returned. After an error, roll it back.
 
         Raises:
             TransactionMisuse: The handler closed the connection.
             Terminal: The handler committed or rolled back. A retry could repeat writes that are already committed.
             django.db.Error: The transaction is aborted, or it violates a deferred constraint.
         """
+        self._check(self._list_resets(is_shared=is_shared))
+
+    def check_and_query(self, query: str, *, seconds: float) -> Any:
+        """Do `check_transaction` and run a query, in one round trip. Return the query's first value.
+
+        If this raises, the caller must roll back, because the query may have run.
+
+        Args:
+            seconds: The time limit of the deferred triggers, at least one second. It does not apply to the query.
+        """
+        if not _in_transaction(self.connection):  # The query would be committed at once.
+            self._check([])
+        time_limit = f"SET LOCAL statement_timeout = {min(round(max(seconds, 1) * 1000), MAX_TIMEOUT_MS)}"
+        return self._check([time_limit, *self._list_resets(is_shared=False)], query)
+
+    def _list_resets(self, *, is_shared: bool) -> list[str]:
+        if is_shared or self.is_nested:
+            return [self.reset_sql, _MARK_TRANSACTION]
+        # Deferred triggers must still see the handler's SET LOCAL values.
+        return ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
+
+    def _check(self, statements: list[str], query: str = "") -> Any:
         if self.connection.connection is None or self.connection.connection.closed:
             raise TransactionMisuse("The handler closed the database connection. Register it with atomic=False.")
-        statements = ["SELECT pg_catalog.current_setting('queues.in_delivery', true)"]
-        if is_shared or self.is_nested:
-            statements += [self.reset_sql, _MARK_TRANSACTION]
-        else:
-            # Deferred triggers must still see the handler's SET LOCAL values.
-            statements += ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
-        if not _in_transaction(self.connection):  # The query would be committed.
-            query = None
         with self.connection.cursor() as cursor:
-            cursor.execute("; ".join([*statements, query] if query else statements))
+            cursor.execute("; ".join([_READ_MARK, *statements, query]))
             (in_delivery,) = cursor.fetchone()
             if in_delivery != "on":
                 raise Terminal(TransactionMisuse("The handler ended its transaction. Register it with atomic=False."))

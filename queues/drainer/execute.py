@@ -188,12 +188,15 @@ class JobRunner:
 
     def check_transaction(self, success: Result, *, is_shared: bool) -> None:
         """Verify a handler's transaction. The same round trip deletes the message, if nothing has to precede that."""
-        row, query = success.delivery.row, None
-        if not is_shared and row.dead_letter_id is None:  # A letter is locked before its message.
-            stream_ids = [row.stream_id] if row.stream_id else []
-            query = success.delivery.lease.build_record_sql([row.message_id], [], stream_ids)
+        delivery, row = success.delivery, success.delivery.row
+        if is_shared or row.dead_letter_id or delivery.deadline is None:  # A letter is locked before its message.
+            self.session.check_transaction(is_shared=is_shared)
+            return
+        # The delete can wait for a lock, which is not the handler's time. PostgreSQL limits its deferred triggers.
+        seconds, delivery.deadline = delivery.deadline - time.monotonic(), None
+        query = delivery.lease.build_record_sql([row.message_id], [], [row.stream_id] if row.stream_id else [])
         # If the lease was lost, `record.write` finds that too, and reports it.
-        success.is_deleted = bool(self.session.check_transaction(is_shared=is_shared, query=query))
+        success.is_deleted = bool(self.session.check_and_query(query, seconds=seconds))
 
     def fail(self, delivery: Delivery, error: BaseException) -> Result:
         """Return the result of a failed attempt. The caller clears the deadline once it has let go of the error.

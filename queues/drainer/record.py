@@ -39,7 +39,7 @@ def write(results: Sequence[Result]) -> None:
     if store and (letter_ids := sorted(row.dead_letter_id for row in rows if row.dead_letter_id)):
         store.lock(letter_ids)
     stream_ids = {row.stream_id for row in rows if row.stream_id}
-    if any(result.kind is not OutcomeKind.SUCCESS for result in results):  # Otherwise `lease.record` comes first.
+    if any(result.kind is not OutcomeKind.SUCCESS for result in results):  # `lease.record` locks them for successes.
         lease.lock_streams(stream_ids)
 
     # This comes first, because what becomes of a letter depends on whether its message may have been sent.

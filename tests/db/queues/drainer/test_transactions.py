@@ -1,5 +1,6 @@
 """Whatever a handler does to its transaction or session, other messages are unaffected."""
 
+import threading
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import timedelta
@@ -10,10 +11,11 @@ from django.db import DataError, IntegrityError, close_old_connections, connecti
 
 from deadletters.models import DeadLetter
 from queues import Delay, handles, testing
+from queues.drainer import watchdog
 from queues.models import DeliveryLogEntry, InboxMessage
-from tests.support.locking import run_concurrently
+from tests.support.locking import open_connection, run_concurrently, wait_for_lock_waiter
 from tests.support.rows import send_numbers
-from tests.support.threads import drain_threaded
+from tests.support.threads import TIMEOUT, drain_threaded
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
 all_modes = pytest.mark.parametrize("options", [{}, {"batch_commit": True}, {"atomic": False}], ids=str)
@@ -149,6 +151,46 @@ def test_handler_can_catch_the_violation_of_a_deferrable_constraint(effects, opt
 
     assert drain_threaded().counts == {"success": 5}
     assert effects() == ["same"]
+
+
+def test_time_limit_covers_deferred_triggers(effects, sql):
+    sql("CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(600); END $$")
+    event = "AFTER INSERT ON test_effects INITIALLY DEFERRED FOR EACH ROW"
+    sql(f"CREATE CONSTRAINT TRIGGER hang {event} EXECUTE FUNCTION hang()")
+    handles("test.N", time_limit=3, max_attempts=1)(lambda message: write(message.payload))
+    send_numbers(1)
+    try:
+        testing.drain()
+    finally:
+        sql("DROP FUNCTION hang CASCADE")
+
+    assert effects() == []
+    assert "statement timeout" in DeadLetter.objects.get().error_text
+
+
+def test_time_limit_ends_before_the_drainer_waits_for_a_lock(monkeypatch):
+    claims, is_locked = set(), threading.Event()
+    monkeypatch.setattr(watchdog, "arm_backstop", claims.update)
+
+    def observe():
+        assert is_locked.wait(TIMEOUT)
+        wait_for_lock_waiter()
+        deadlines = [each.deadline for claim in claims for job in claim.jobs for each in job.deliveries]
+        other.rollback()
+        return deadlines
+
+    with open_connection() as other:
+
+        @handles("test.N")
+        def handler(message):
+            other.execute("SELECT FROM wh_streams FOR UPDATE")
+            is_locked.set()
+
+        send_numbers(1, stream="cart")
+        report, deadlines = run_concurrently(drain_threaded, observe)
+
+    assert deadlines == [None]
+    assert report.counts == {"success": 1}
 
 
 def test_handler_can_choose_its_isolation_level():
