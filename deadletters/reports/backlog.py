@@ -31,8 +31,9 @@ AND c.operator_disposition <> {Disposition.HOLD_INDEFINITELY}
 AND NOT deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources, ARRAY[c.source_table], %(now)s)
 """
 
-# may_need_person only says where to look first. Letters with a time for their retry are left to a person if a run has
-# paused itself, or if the build with their fix is overdue. "OFFSET 0" forces a lookup by key.
+# may_need_person only says where to look first. Letters with a time for their retry are left to a person if their run
+# has paused itself, their policy has just changed, or the build with their fix is overdue.
+# "OFFSET 0" forces a lookup by key.
 _UNFINISHED_SQL = f"""
 WITH rolled_up AS (
     SELECT g.group_id, g.last_seen_at, g.state, own.letters
@@ -57,16 +58,19 @@ WITH rolled_up AS (
       FROM (SELECT * FROM rolled_up UNION ALL SELECT * FROM pending) g
      GROUP BY 1, 2, 3 ORDER BY last_seen_at DESC, group_id LIMIT %(limit)s
 ), kinds AS (
-    SELECT group_id, count(*) AS kinds, bool_or(is_scheduled) AS has_scheduled,
+    SELECT group_id, count(*) AS kind_count, bool_or(is_scheduled) AS has_scheduled,
            bool_or(NOT is_scheduled AND NOT is_held) AS has_unscheduled
       FROM deadletters_list_wait_kinds(ARRAY(SELECT group_id FROM unfinished), %(source)s, '', {MAX_KINDS})
      GROUP BY 1
 )
-SELECT group_id, coalesce(kinds, 0) AS kinds, has_scheduled,
-       has_unscheduled OR state = '{GroupState.FIXED}' OR EXISTS (
-           SELECT FROM deadletters_recovery_runs WHERE state = '{RunState.PAUSED}' AND pause_reason <> ''
+SELECT group_id, coalesce(kind_count, 0) AS kind_count, has_scheduled,
+       row_number() OVER (ORDER BY last_seen_at DESC, group_id) = %(limit)s AS is_beyond_limit,
+       has_unscheduled OR state = '{GroupState.FIXED}' OR EXISTS (SELECT FROM deadletters_policy_update_jobs)
+       OR EXISTS (
+           SELECT FROM deadletters_recovery_runs r
+            WHERE r.state = '{RunState.PAUSED}' AND r.pause_reason <> '' AND (r.group_id <> u.group_id) IS NOT TRUE
        ) AS may_need_person
-  FROM unfinished LEFT JOIN kinds USING (group_id)
+  FROM unfinished u LEFT JOIN kinds USING (group_id)
  ORDER BY last_seen_at < %(since)s, letters DESC, last_seen_at DESC, group_id
 """  # noqa: S608 - built from constants
 
@@ -196,17 +200,17 @@ def _check_top_groups(candidates: Sequence[Row], *, source: str | None, now: dat
 
     If that leaves room under "Needs a person", every group that may belong there is checked too.
     """
-    suspects = [row for row in candidates if row.may_need_person]
+    likely = [row for row in candidates if row.may_need_person]
     others = [row for row in candidates if not row.may_need_person]
     scheduled = [row for row in candidates if row.has_scheduled]
-    chosen = {row.group_id: row.kinds for row in [*suspects[:TOP_GROUPS], *scheduled[:TOP_GROUPS]]}
-    for row in [row for row in [*suspects, *others] if row.group_id not in chosen]:
-        if 2 * (sum(chosen.values()) + row.kinds) > SAMPLE_SIZE:  # Each kind takes two letters.
+    chosen = {row.group_id: row.kind_count for row in [*likely[:TOP_GROUPS], *scheduled[:TOP_GROUPS]]}
+    for row in [row for row in [*likely, *others] if row.group_id not in chosen]:
+        if 2 * (sum(chosen.values()) + row.kind_count) > SAMPLE_SIZE:  # Each kind takes two letters.
             break
-        chosen[row.group_id] = row.kinds
+        chosen[row.group_id] = row.kind_count
     waits = count_waits(chosen, source=source, now=now, sample_size=SAMPLE_SIZE)
     if sum(any(wait.needs_person for wait in group_waits) for group_waits in waits.values()) < TOP_GROUPS:
-        remaining = [row.group_id for row in suspects if row.group_id not in waits]
+        remaining = [row.group_id for row in likely if row.group_id not in waits]
         waits |= count_waits(remaining, source=source, now=now, sample_size=0)
     return waits
 
@@ -220,7 +224,7 @@ def get_backlog(
     """
     params = {"source": source or "", "now": now, "since": now - RECENT_PERIOD, "limit": MAX_GROUPS + 1}
     found = fetch_all(_UNFINISHED_SQL, params)
-    candidates = found[:MAX_GROUPS]
+    candidates = [row for row in found if not row.is_beyond_limit]
     if check_all:
         waits = count_waits([row.group_id for row in candidates], source=source, now=now)
     else:

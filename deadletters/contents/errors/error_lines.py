@@ -12,7 +12,7 @@ from deadletters.common.stack_traces import (
 from queues.masking.text import mask_text
 
 MAX_LINE_LENGTH = 300
-"""Characters in a stored `DeadLetter.error_line`."""
+"""Characters in the line by which lists show an error."""
 MAX_SEARCHED_EXCEPTIONS = 5
 
 

@@ -96,7 +96,7 @@ _CARD_NUMBER = re.compile(
 )
 _CARD_START = re.compile(r"[2-6][0-9]{3}[ -]?[0-9]{4}")
 _MIN_KEY_LENGTH = 15
-_MAX_NAME_LENGTH = 200
+_MAX_REMEMBERED_LENGTH = 200
 _LONG_WORD = re.compile(rf"[\w.~+/=:$%-]{{{_MIN_KEY_LENGTH},}}+", re.ASCII)
 _KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?>[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
 _KEYS_WITH_SHORT_PARTS = ("_live_", "_test_", "xox", "access-", "pat-", "amzn.")
@@ -230,7 +230,7 @@ def find_keys(text: str) -> Iterator[Span]:
         return
     for word in _LONG_WORD.finditer(text):
         start, end = word.span()
-        if end - start > _MAX_NAME_LENGTH or text[start - 1 : start] == "\\" or _has_key(word[0]):
+        if end - start > _MAX_REMEMBERED_LENGTH or text[start - 1 : start] == "\\" or _has_key(word[0]):
             yield from (match.span() for match in _find_vendor_keys(text, start, end))
     if "dlr_" in text or "dls_" in text:
         for pattern in (TOKEN_PATTERN, SOURCE_TOKEN_PATTERN):

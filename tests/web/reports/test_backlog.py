@@ -107,6 +107,15 @@ def test_all_clear_needs_a_check_of_every_group_which_is_one_click_away(page):
     assert len(get_row_titles(response)) == 2
 
 
+def test_oldest_group_is_the_one_that_is_not_checked(page, monkeypatch):
+    monkeypatch.setattr(backlog, "MAX_GROUPS", 2)
+    create_scheduled_groups(2)
+    newest = create_group(last_seen_at=timezone.now() + timedelta(seconds=1))
+    DeadLetter.objects.filter(error_line=newest.sample_line).update(cause="terminal", next_recovery_at=None)
+
+    assert list_needing_person(page) == [newest]
+
+
 def test_finished_group_is_listed_as_soon_as_a_letter_arrives(page):
     group = create_group()
     DeadLetter.objects.update(recovery_status=GIVEN_UP)

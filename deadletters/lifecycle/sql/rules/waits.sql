@@ -45,7 +45,7 @@ END $$;
 -- Returns the newest letters and the oldest letter of each kind in p_groups. is_partial: the kind may have more letters.
 CREATE FUNCTION deadletters_sample_waits(
     p_groups uuid[], p_source text, p_prefix text, p_sample_size integer, p_max_kinds integer, p_max_type_length integer,
-    p_first_unscheduled boolean DEFAULT false
+    p_only_unscheduled boolean DEFAULT false
 ) RETURNS TABLE (
     group_id uuid, source text, dead_letter_id uuid, dead_lettered_at timestamptz, message_type text, is_partial boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
@@ -56,8 +56,8 @@ BEGIN
         SELECT *
           FROM (SELECT *, row_number() OVER (PARTITION BY group_id ORDER BY has_mute, key) AS number
                   FROM deadletters_list_wait_kinds(p_groups, p_source, p_prefix, p_max_kinds)
-                 WHERE NOT (p_first_unscheduled AND (is_scheduled OR is_held))) k
-         WHERE NOT p_first_unscheduled OR number = 1
+                 WHERE NOT (p_only_unscheduled AND (is_scheduled OR is_held))) k
+         WHERE NOT p_only_unscheduled OR number = 1
     ), share AS (
         SELECT greatest(p_sample_size / greatest(count(*), 1) - 1, 1) AS size FROM kinds
     )

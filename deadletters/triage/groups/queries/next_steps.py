@@ -44,7 +44,7 @@ def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> lis
 
 def get_main_waits(group_ids: Sequence[UUID], *, source: str | None, now: datetime) -> dict[UUID, GroupWait]:
     """Return a wait of each group with unfinished letters: one that needs a person, or else an automatic one."""
-    by_group = count_waits(group_ids, source=source, now=now, sample_size=0, first_unscheduled=True)
+    by_group = count_waits(group_ids, source=source, now=now, sample_size=0, only_unscheduled=True)
     remaining = [group_id for group_id, waits in by_group.items() if not any(wait.needs_person for wait in waits)]
     by_group |= count_waits(remaining, source=source, now=now, sample_size=0)
     return {

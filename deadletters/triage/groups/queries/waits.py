@@ -27,7 +27,7 @@ MAX_KINDS = 1_000
 _SAMPLE_SQL = """
 SELECT * FROM deadletters_sample_waits(
        %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_kinds)s, %(max_type_length)s,
-       %(first_unscheduled)s)
+       %(only_unscheduled)s)
 """
 
 
@@ -74,7 +74,7 @@ def count_waits(
     prefix: str = "",
     now: datetime | None = None,
     sample_size: int = SAMPLE_SIZE,
-    first_unscheduled: bool = False,
+    only_unscheduled: bool = False,
 ) -> dict[UUID, list[GroupWait]]:
     """Return the waits of each group: first those that need a person, and then the largest.
 
@@ -86,7 +86,7 @@ def count_waits(
         prefix: Count only the message types that start with this.
         now: The time at which mutes and delays are checked.
         sample_size: See `SAMPLE_SIZE`. Pass 0 if the numbers of letters do not matter.
-        first_unscheduled: Examine only one kind in each group, which has neither a time for its retry nor a person's
+        only_unscheduled: Examine only one kind in each group, which has neither a time for its retry nor a person's
             hold. Such letters usually need a person.
     """
     by_group: dict[UUID, list[GroupWait]] = {group_id: [] for group_id in group_ids}
@@ -99,7 +99,7 @@ def count_waits(
         "sample_size": sample_size,
         "max_kinds": MAX_KINDS,
         "max_type_length": MAX_TYPE_LENGTH,
-        "first_unscheduled": first_unscheduled,
+        "only_unscheduled": only_unscheduled,
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
     alike = defaultdict(list)
