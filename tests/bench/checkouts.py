@@ -14,19 +14,24 @@ CURRENT, BASELINE = "this version", "baseline"
 Measure = Callable[[int], Sample]
 
 
+def find_checkouts() -> dict[str, Path]:
+    """Return the directory of this version and, if there is one, of the baseline."""
+    checkouts = {CURRENT: ROOT}
+    if baseline := os.environ.get("BENCH_BASELINE"):
+        checkouts[BASELINE] = Path(baseline).resolve()
+    else:
+        print("  To compare, set BENCH_BASELINE to the directory of another checkout.")
+    return checkouts
+
+
 @contextmanager
 def start_in_checkouts(script: str) -> Iterator[dict[str, Measure]]:
     """Run a script of this directory with the code of each checkout, and yield a function for each, by name.
 
     The function writes an amount of work as a line of the script's input, and returns the number that it answers.
     """
-    checkouts = {CURRENT: ROOT}
-    if baseline := os.environ.get("BENCH_BASELINE"):
-        checkouts[BASELINE] = Path(baseline).resolve()
-    else:
-        print("  To compare, set BENCH_BASELINE to the directory of another checkout.")
     with ExitStack() as stack:
-        yield {name: stack.enter_context(_start(script, checkout)) for name, checkout in checkouts.items()}
+        yield {name: stack.enter_context(_start(script, checkout)) for name, checkout in find_checkouts().items()}
 
 
 @contextmanager

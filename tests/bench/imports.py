@@ -22,9 +22,9 @@ from kombu import Connection
 from uuid_utils.compat import uuid7
 
 from tests.bench.brokers import PARTITIONS, run_kafka, run_rabbitmq
+from tests.bench.checkouts import BASELINE, CURRENT, find_checkouts
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.importers import consume_kafka, consume_rabbitmq, import_kafka, import_rabbitmq
-from tests.bench.workers import ROOT
 from tests.support.workers import eventually
 
 QUEUE = "orders.dlq"
@@ -91,9 +91,7 @@ def kafka_import(bench: Bench) -> None:
 def failure_cpu(bench: Bench) -> None:
     """The CPU time from a record of `kafka_import` to a searchable letter, against the checkout in BENCH_BASELINE."""
     count = bench.size(5_000)
-    checkouts = {"this version": ROOT}
-    if baseline := os.environ.get("BENCH_BASELINE"):
-        checkouts["baseline"] = Path(baseline).resolve()
+    checkouts = find_checkouts()
 
     def measure_checkout(name: str) -> Sample:
         command = [sys.executable, "-P", str(Path(__file__).with_name("searchable.py")), broker.servers, str(count)]
@@ -108,10 +106,8 @@ def failure_cpu(bench: Bench) -> None:
         broker.create_topic("orders-dlt", PARTITIONS)
         fill_topic(broker.servers, "orders-dlt", count)
         times = bench.measure("ms a letter", {name: partial(measure_checkout, name) for name in checkouts})
-    if baseline:
-        bench.check("this version / baseline", times["this version"] / times["baseline"], at_most=0.5)
-    else:
-        print("  To compare, set BENCH_BASELINE to the directory of another checkout.")
+    if BASELINE in times:
+        bench.check("this version / baseline", times[CURRENT] / times[BASELINE], at_most=0.5)
 
 
 def measure(importer: Callable[..., None], address: str, queue: str, count: int, searchable: list[Sample]) -> Sample:

@@ -7,6 +7,8 @@ This needs Linux, and PostgreSQL on the same machine.
 import json
 import sys
 import time
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 from tests.bench.harness import execute, temporary_project
@@ -18,13 +20,13 @@ def read_cpu_seconds(process_id: int) -> float:
 
 
 def main(servers: str, count: int) -> None:
-    from deadletters.triage.groups.refingerprint import update_groups
-    from deadletters.triage.letters import search
+    package = "deadletters.triage" if find_spec("deadletters.triage") else "deadletters"  # 0.3.0 had no `triage`.
+    refingerprint, search = (import_module(f"{package}.{name}") for name in ("groups.refingerprint", "letters.search"))
 
     ((session_id,),) = execute("SELECT pg_backend_pid()")
     python_start, postgres_start = time.process_time(), read_cpu_seconds(session_id)
     import_kafka(servers, "orders-dlt", count)
-    update_groups()
+    refingerprint.update_groups()
     search.update_index(3600)
     seconds = [time.process_time() - python_start, read_cpu_seconds(session_id) - postgres_start]
 
