@@ -638,6 +638,12 @@ class Occurrence(models.Model):
                 include=["outcome"],
                 condition=Q(recovery_ended_at__isnull=False),
             ),
+            # For the calls whose outcome may be unknown, which every step of a run looks up.
+            models.Index(
+                name="deadletters_occurrences_unsure",
+                fields=["recovery_ended_at"],
+                condition=Q(outcome__in=["timed_out", "refused", "withdrawn"]),
+            ),
             # For the recent sends on the Policies page.
             models.Index(
                 name="deadletters_occurrences_policy",
