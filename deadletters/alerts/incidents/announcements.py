@@ -2,6 +2,7 @@
 
 import time
 from datetime import datetime, timedelta
+from itertools import chain, zip_longest
 from operator import attrgetter
 
 from django.db import OperationalError, transaction
@@ -15,6 +16,7 @@ from deadletters.alerts.incidents.texts import News
 from deadletters.base.timeouts import is_timeout
 from deadletters.models import AlertRule, FailureGroup, GroupState, Incident, IncidentLetter, IncidentScope
 from deadletters.triage.groups.queries import group_types
+from deadletters.triage.letters.backlogs import find_newest_work
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -23,19 +25,24 @@ CHECK_SECONDS = 10
 """The time for assigning letters, and again for reading incidents. A rule leaves the rest to the next check."""
 MAX_ENDED = 50
 """Ended incidents that still have unfinished letters take turns. One check reads this many."""
+BACKLOG_INCIDENTS = 50
+"""With this many due incidents, a check may not reach them all."""
 LARGE_INCIDENT = 10_000
 LARGE_PAUSE = timedelta(seconds=10)
 """The time between two reads of an incident, for each LARGE_INCIDENT letters."""
+
+_INCIDENT_SQL = """
+SELECT incident_id FROM deadletters_incident_letters
+ WHERE dead_letter_id = l.dead_letter_id AND rule_id + 0 = {rule_id:d} AND incident_id IS NOT NULL ORDER BY id DESC
+"""
 
 
 def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
     """Update the rule's incidents, and return their news. A pager hears only whether a person is needed."""
     is_up_to_date = assign_letters(rule, now, deadline=time.monotonic() + CHECK_SECONDS)
     deadline = time.monotonic() + CHECK_SECONDS
-    due = rule.incidents.filter(due_at__lte=now).order_by("due_at", "is_announced", "started_at")
-    incidents = [*due.filter(has_ended=False)[:MAX_FINDINGS], *due.filter(has_ended=True)[:MAX_ENDED]]
     findings = []
-    for incident in sorted(incidents, key=attrgetter("due_at")):
+    for incident in _list_due_incidents(rule, now):
         try:
             with transaction.atomic():
                 if finding := _check_incident(incident, now, is_pager=is_pager, is_up_to_date=is_up_to_date):
@@ -49,6 +56,19 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
         if time.monotonic() >= deadline:
             break
     return [finding for _started_at, finding in sorted(findings, key=lambda pair: pair[0])]
+
+
+def _list_due_incidents(rule: AlertRule, now: datetime) -> list[Incident]:
+    """Return the incidents to read, in order. In a backlog, every second one has one of a source's newest letters."""
+    due = rule.incidents.filter(due_at__lte=now).order_by("due_at", "is_announced", "started_at")
+    incidents = [*due.filter(has_ended=False)[:MAX_FINDINGS], *due.filter(has_ended=True)[:MAX_ENDED]]
+    incidents.sort(key=attrgetter("due_at"))
+    if len(incidents) < BACKLOG_INCIDENTS:
+        return incidents
+    newest_ids = find_newest_work(_INCIDENT_SQL.format(rule_id=rule.pk), MAX_FINDINGS)
+    by_id = due.in_bulk(newest_ids)
+    newest = [by_id[pk] for pk in newest_ids if pk in by_id]
+    return list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(newest, incidents)))))
 
 
 def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, is_up_to_date: bool) -> Finding | None:

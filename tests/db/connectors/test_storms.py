@@ -12,7 +12,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors.importing import rows
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.models import DeadLetter, FailureGroup
+from deadletters.models import DeadLetter, FailureGroup, Incident
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import search
 from deadletters.triage.letters.queries import listing
@@ -143,12 +143,16 @@ def test_group_of_another_source_is_checked_for_its_policy_ahead_of_a_backlog(qu
     assert refingerprint.select_unchecked().exists()
 
 
-def test_new_incident_is_announced_ahead_of_more_open_ones_than_a_check_reads(memory, settings, monkeypatch):
+@pytest.fixture
+def alert_rules(settings):
     settings.DEADLETTERS = settings.DEADLETTERS | {
         "BASE_URL": "https://shop.example",
         "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"},
     }
     check_alerts()
+
+
+def test_new_incident_is_announced_ahead_of_more_open_ones_than_a_check_reads(memory, alert_rules, monkeypatch):
     store_messages(memory, build_errors("ABCD"))
     refingerprint.update_groups()
     check_alerts()
@@ -159,6 +163,24 @@ def test_new_incident_is_announced_ahead_of_more_open_ones_than_a_check_reads(me
 
     (notification,) = check_alerts()
     assert "QuietError" in notification.body
+
+
+@pytest.mark.parametrize("storm_before", [4, 8])
+def test_incident_of_another_source_is_announced_ahead_of_a_backlog(memory, alert_rules, monkeypatch, storm_before):
+    storm = build_errors("ABCDEFGH")
+    store_messages(memory, storm[:storm_before])
+    store_messages(MemoryConnector("quiet"), build_errors(["Quiet"]))
+    store_messages(memory, storm[storm_before:])
+    refingerprint.update_groups()
+    announced = Incident.objects.filter(is_announced=True)
+    monkeypatch.setattr(announcements, "BACKLOG_INCIDENTS", 5)
+    monkeypatch.setattr(announcements, "time", Clock(lambda: announced.count() >= 4))
+
+    check_alerts()
+
+    groups = FailureGroup.objects.filter(pk__in=announced.values("group_id"))
+    assert len(groups) == 4
+    assert {"QuietError", "AError"} <= {group.title for group in groups}  # The oldest of the backlog gets its turn too.
 
 
 class Clock:
