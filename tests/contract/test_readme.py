@@ -1,0 +1,72 @@
+"""The README's handler does what the README says."""
+
+import re
+import sys
+from collections import Counter
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from django.utils import timezone
+
+from deadletters.models import DeadLetter
+from queues import send, testing
+from queues.models import InboxMessage
+
+README = (Path(__file__).parents[2] / "README.md").read_text()
+
+
+@pytest.fixture
+def gateway(db, handlers, monkeypatch):
+    """Register the README's handler, send its message, and return the payment gateway that the handler calls."""
+    gateway = SimpleNamespace(replies=[], keys=Counter())
+
+    def charge(order_id, idempotency_key):
+        gateway.keys[idempotency_key] += 1
+        if not gateway.replies:
+            raise ConnectionError("The bank is down")
+        return gateway.replies.pop(0)
+
+    gateway.charge = charge
+    monkeypatch.setitem(sys.modules, "billing", SimpleNamespace(gateway=gateway))
+    (handler,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+    exec(handler, {"__name__": "billing.handlers"})
+    (call,) = re.findall(r"`queues\.(send\(.*?\))`", README)
+    exec(call, {"send": send})
+    return gateway
+
+
+def test_readme_is_short():
+    assert len(README.split()) < 900
+
+
+@pytest.mark.parametrize(("replies", "cause", "calls"), [(["declined"], "terminal", 1), ([], "attempts_exhausted", 5)])
+def test_failure_leaves_a_letter_about_the_order(gateway, replies, cause, calls):
+    gateway.replies = list(replies)
+
+    testing.drain(skip_delays=True)
+
+    letter = DeadLetter.objects.get()
+    assert letter.cause == cause
+    assert letter.failure_detail["subjects"] == [{"type": "order", "id": "42"}]
+    assert list(gateway.keys.values()) == [calls]
+
+
+def test_pending_payment_runs_later(gateway):
+    gateway.replies = ["pending"]
+    started = timezone.now()
+
+    testing.drain()
+
+    assert InboxMessage.objects.get().scheduled_for > started + timedelta(minutes=9)
+
+
+def test_delays_use_no_attempts(gateway):
+    gateway.replies = [*["pending"] * 6, "paid"]
+
+    testing.drain(skip_delays=True)
+
+    assert list(gateway.keys.values()) == [7]
+    assert not InboxMessage.objects.exists()
+    assert not DeadLetter.objects.exists()
