@@ -168,7 +168,7 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
     try:
         reject_old_database()
     except CommandError as exc:
-        return [checks.Error(str(exc), hint="See docs/upgrading.md.", id="queues.E007")]
+        return [checks.Error(str(exc), hint="See docs/how-to/upgrade.md.", id="queues.E007")]
     applied = MigrationRecorder(connection).applied_migrations()
     if not {app_label for app_label, _name in applied}.issuperset(get_app_labels()):
         return []  # The first `migrate`, a removal, or tests that skip migrations.

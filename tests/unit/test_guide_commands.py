@@ -45,7 +45,7 @@ def run_block(request, tmp_path):
     ("page", "title", "steps"),
     [
         ("deploy.md", "Upgrade", 4),
-        ("deploy.md", "Move", 3),
+        ("scale.md", "Move", 3),
         ("upgrade.md", "Upgrade", 6),
         ("upgrade.md", "Upgrade the containers", 3),
         ("upgrade.md", "Upgrade a client", 3),

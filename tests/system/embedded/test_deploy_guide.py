@@ -32,8 +32,8 @@ pytestmark = pytest.mark.slow
 LOAD_VARIABLES = "cd ~/deadletters; set -a; . ./env; set +a\n"
 
 
-def read_block(title, replacements=None):
-    block = read_guide_block(title, "deploy.md")
+def read_block(title, replacements=None, page="deploy.md"):
+    block = read_guide_block(title, page)
     for old, new in (replacements or {}).items():
         assert old in block
         block = block.replace(old, str(new))
@@ -155,7 +155,8 @@ def test_first_failure_is_alerted_and_survives_a_kill_and_a_move(machine, shared
     parameters = {name: quote(str(value), safe="") for name, value in conninfo_to_dict(conninfo).items()}
     url = "'postgresql://{user}:{password}@/{dbname}?host={host}'".format_map(parameters)
     servers = {"postgresql://deadletters:password@db.example/deadletters": url, "redis://broker.example": broker}
-    machine.spawn(LOAD_VARIABLES + read_block("Move", servers) + "deadletters migrate\ndeadletters web")
+    move = read_block("Move", servers, page="scale.md")
+    machine.spawn(LOAD_VARIABLES + move + "deadletters migrate\ndeadletters web")
     wait_until(lambda: is_healthy(machine.url), "the web server is up")
     assert "deadletters.check" in admin.get(letters)  # The session has moved too.
     assert not server_pids(machine.data)

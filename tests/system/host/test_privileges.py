@@ -30,8 +30,8 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
     host.append("shop/handlers.py", HANDLER)
     host.query(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])
 
-    with create_role(host, read_guide_block("Runtime role", "privileges.md"), "runtime") as (name, password):
-        host.query(read_guide_block("Protect the audit log", "privileges.md").replace("runtime", name))
+    with create_role(host, read_guide_block("Runtime role", "access.md"), "runtime") as (name, password):
+        host.query(read_guide_block("Protect the audit log", "access.md").replace("runtime", name))
         host.append("runtime.py", "from mysite.settings import *")
         host.append("runtime.py", f"DATABASES['default'].update(USER={name!r}, PASSWORD={password!r})")
         host.environment["DJANGO_SETTINGS_MODULE"] = "runtime"
@@ -62,13 +62,13 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
     assert status == [RecoveryStatus.RECOVERED, 200, 1]
     assert "Connect as the role that owns" in repair.stderr
     host.environment["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
-    host.run_guide("Maintain the partitions", "privileges.md")
+    host.run_guide("Maintain the partitions", "access.md")
     assert len(host.query(partitions)) == 4
 
 
 def test_sending_role_can_insert_messages(host):
     with (
-        create_role(host, read_guide_block("Sending role", "privileges.md"), "sender") as (name, password),
+        create_role(host, read_guide_block("Sending role", "access.md"), "sender") as (name, password),
         psycopg.connect(make_conninfo(get_conninfo(host.database), user=name, password=password)) as sender,
     ):
         sender.execute(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])

@@ -350,15 +350,15 @@ def test_removal_restores_the_schema_permissions_and_schedule(new_host):
     """)
     new_host.query("SELECT move_to_dead_letters(NULL, 'wh_inbox', message_id, 2, 'no', NULL, 'b') FROM wh_inbox")
 
-    assert "queues.W010" not in new_host.run_guide("Unapply the migrations", "uninstall.md")
-    new_host.query(read_guide_block("Drop the extension", "uninstall.md"))
+    assert "queues.W010" not in new_host.run_guide("Unapply the migrations", "install.md")
+    new_host.query(read_guide_block("Drop the extension", "install.md"))
 
     assert read_state() == before
 
 
 def test_database_of_the_baseline_can_be_removed_without_upgrading(old_host):
-    old_host.run_guide("Unapply the migrations", "uninstall.md")
-    old_host.query(read_guide_block("Drop the extension", "uninstall.md"))
+    old_host.run_guide("Unapply the migrations", "install.md")
+    old_host.query(read_guide_block("Drop the extension", "install.md"))
 
     assert "CREATE" not in dump_schema(old_host.database, *ONLY_OURS)
     assert old_host.query("TABLE auth_group") == old_host.query("TABLE django_celery_beat_periodictask") == []
