@@ -218,8 +218,8 @@ def test_backlog_of_a_python_consumer_with_its_own_envelope_stops_at_the_canary_
     sent = send_orders(broker, payments=1)
     eventually(lambda: len(read_records(broker.servers, "orders-dlt")) == 100, "the backlog is complete")
 
-    host.append("shop/envelopes.py", read_guide_block("shop/envelopes.py", "kafka.md"))
-    host.append("mysite/settings.py", read_guide_block("Envelope reader", "kafka.md"))
+    host.append("shop/envelopes.py", read_guide_block("shop/envelopes.py", "../reference/formats.md"))
+    host.append("mysite/settings.py", read_guide_block("Envelope reader", "../reference/formats.md"))
     host.start_worker_and_beat()
     eventually(lambda: count_letters(host) == {RecoveryStatus.PENDING: 100}, "the letters are imported")
     groups = page.locator(".group-table [data-row]")

@@ -92,7 +92,7 @@ def find_own_routes(message: Redelivery, queues: Sequence[Queue], *, is_amqp: bo
 
 
 def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) -> None:
-    """Send the original message on each route. Every difference is listed in `docs/how-to/celery.md`.
+    """Send the original message on each route. `_restore_message` makes every change to it.
 
     Raises:
         NotReady: The broker is unavailable, and certainly does not have the message.

@@ -384,7 +384,10 @@ def test_subject_of_the_original_message_can_be_erased(kafka_team, settings, adm
 
 def test_guides_header_names_are_read(kafka_team, admin_user):
     options = {}
-    exec(read_guide_block("Header names", "kafka.md"), {"DEADLETTERS": {"CONNECTORS": {"kafka": {"OPTIONS": options}}}})
+    exec(
+        read_guide_block("Header names", "../reference/formats.md"),
+        {"DEADLETTERS": {"CONNECTORS": {"kafka": {"OPTIONS": options}}}},
+    )
     kafka_team.configure(**options)
     kafka_team.park(BODY, {"dlq.error.message": "no card", "dlq.error.class": "CardError"})
 

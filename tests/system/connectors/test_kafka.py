@@ -470,7 +470,7 @@ def test_guides_avro_decoder_shows_a_masked_value(source, settings, tmp_path, mo
     fastavro.schemaless_writer(value, schema, {"order_id": 42, "password": "hunter2"})
     (tmp_path / "schemas").mkdir()
     (tmp_path / "schemas" / "7.avsc").write_text(json.dumps(schema))
-    (tmp_path / "guide_avro.py").write_text(read_guide_block("shop/avro.py", "kafka.md"))
+    (tmp_path / "guide_avro.py").write_text(read_guide_block("shop/avro.py", "decoders.md"))
     monkeypatch.syspath_prepend(tmp_path)
     decoders = [{"decoder": "guide_avro.decode_avro", "source": "source"}]
     settings.DEADLETTERS = {**settings.DEADLETTERS, "DECODERS": decoders}

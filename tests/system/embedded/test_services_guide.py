@@ -221,8 +221,8 @@ def test_two_services_recover_their_own_tasks_despite_an_outage_and_a_killed_wor
         dashboard.start("worker", "--concurrency", "1")
         dashboard.start("beat")
         wheel = build_client_wheel(shared_tmp / "wheel")
-        connect = read_guide_block("Connect the app", "deploy.md")
-        name_subject = read_guide_block("Name a subject", "services.md")
+        connect = read_guide_block("Connect the app", "services.md")
+        name_subject = read_guide_block("Name a subject", "celery.md")
         code = FLASK_SERVICE.format(connect=connect, name_subject=indent(name_subject, "    "))
         billing = Service(stack, shared_tmp / "billing", wheel, "flask", {"service.py": code})
         files = {"service.py": DJANGO_SERVICE.format(connect=connect), "settings.py": DJANGO_SETTINGS}
