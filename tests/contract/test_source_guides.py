@@ -1,0 +1,33 @@
+"""Each source's guide documents every option that its connector takes."""
+
+import re
+from inspect import Parameter, signature
+from pathlib import Path
+
+import pytest
+from django.utils.module_loading import import_string
+
+from deadletters.common.heartbeats import REPLACED_OPTIONS
+
+GUIDES = Path(__file__).parents[2] / "docs" / "how-to"
+
+
+@pytest.mark.parametrize(
+    ("path", "pages"),
+    [
+        ("client.connect", ["services.md"]),
+        ("client.storage.capture.Options", ["celery.md", "services.md"]),
+        ("connectors.celery.CeleryConnector", ["celery.md"]),
+        ("connectors.kafka.KafkaConnector", ["kafka.md"]),
+        ("connectors.rabbitmq.RabbitMQConnector", ["rabbitmq.md"]),
+        ("connectors.sqs.SQSConnector", ["sqs.md"]),
+        ("connectors.webhook.WebhookConnector", ["webhook.md"]),
+        ("connectors.whizbang.WhizbangConnector", ["whizbang.md"]),
+    ],
+)
+def test_every_option_is_documented(path: str, pages: list[str]) -> None:
+    parameters = signature(import_string(f"deadletters.{path}")).parameters.values()
+    options = {parameter.name for parameter in parameters if parameter.kind is Parameter.KEYWORD_ONLY}
+    text = "\n".join((GUIDES / page).read_text() for page in pages)
+
+    assert options - set(REPLACED_OPTIONS) <= set(re.findall(r"`(\w+)`", text))
