@@ -1,7 +1,11 @@
 """The reference documentation matches the code, and its SQL examples run."""
 
+import ast
+import inspect
+import pkgutil
 import re
 from dataclasses import fields
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -12,6 +16,7 @@ import queues
 from deadletters import connectors
 from deadletters.conf import Conf
 from deadletters.models import DeadLetter
+from queues import testing
 from queues.conf import QueueSettings
 from tests.support import lifecycle_reference
 
@@ -40,10 +45,41 @@ def test_every_environment_variable_is_documented() -> None:
     assert get_documented_settings("Environment variables") == {name for name in read if name.startswith(OUR_VARIABLES)}
 
 
-def test_every_public_name_is_documented() -> None:
-    documented = re.findall(r"^::: queues\.(\w+)$", (REFERENCE / "api.md").read_text(), re.MULTILINE)
+def read_api_entries() -> list[tuple[str, str]]:
+    """Return the dotted names in the Python API reference, each with its signature or an empty string."""
+    pattern = r"^### `([\w.]+)`\n\n(?:```python\n(.*?)\n```)?"
+    return re.findall(pattern, (REFERENCE / "api.md").read_text(), re.MULTILINE | re.DOTALL)
 
-    assert sorted(documented) == sorted(queues.__all__)
+
+def list_testing_names() -> list[str]:
+    """Return the public functions of `queues.testing`, and the names that it re-exports with `as`."""
+    nodes = list(ast.walk(ast.parse(inspect.getsource(testing))))
+    functions = [node.name for node in nodes if isinstance(node, ast.FunctionDef) and not node.name.startswith("_")]
+    return functions + [node.name for node in nodes if isinstance(node, ast.alias) and node.asname == node.name]
+
+
+def test_every_public_name_is_documented() -> None:
+    public = [f"queues.{name}" for name in queues.__all__] + [f"queues.testing.{name}" for name in list_testing_names()]
+
+    assert sorted(name for name, _ in read_api_entries()) == sorted(public)
+
+
+@pytest.mark.parametrize(("name", "signature"), [pytest.param(*entry, id=entry[0]) for entry in read_api_entries()])
+def test_documented_signature_is_the_real_one(name: str, signature: str) -> None:
+    target = pkgutil.resolve_name(name)
+    if not signature:
+        assert inspect.isclass(target), "Only a class may be documented without its signature."
+        return
+    namespace = {"UNSET": ..., "DEFAULT_LIMITS": ..., "timedelta": timedelta}
+    exec(f"def {signature}: ...", namespace)
+
+    documented = inspect.signature(namespace[target.__name__]).parameters.values()
+    real = inspect.signature(target).parameters.values()
+
+    assert [(each.name, each.kind) for each in documented] == [(each.name, each.kind) for each in real]
+    for ours, theirs in zip(documented, real, strict=True):
+        if theirs.default is theirs.empty or isinstance(theirs.default, int | str | tuple | timedelta | None):
+            assert ours.default == theirs.default, ours.name
 
 
 def test_every_public_name_for_connectors_is_documented_and_can_be_imported() -> None:
@@ -86,7 +122,7 @@ def test_documented_make_targets_exist() -> None:
 @pytest.mark.django_db
 def test_sql_examples_send_and_dead_letter_a_message() -> None:
     with connection.cursor() as cursor:
-        for statement in re.findall(r"```sql\n(.*?)```", (REFERENCE / "sql.md").read_text(), re.DOTALL):
+        for statement in re.findall(r"```sql\n(.*?)```", (REFERENCE / "tables.md").read_text(), re.DOTALL):
             cursor.execute(statement)
 
     letter = DeadLetter.objects.get()
