@@ -1,6 +1,6 @@
 """The lifecycle of a letter: its transitions and those of a run's items, the classes of its warnings, and its limits.
 
-These tables are rendered into `lifecycle.sql`, which enforces them, and into `docs/reference/lifecycle.md`.
+These tables are rendered into `lifecycle.sql`, which enforces them, and some into `docs/reference/lifecycle.md`.
 """
 
 from collections.abc import Mapping

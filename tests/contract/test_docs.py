@@ -4,12 +4,14 @@ import ast
 import inspect
 import pkgutil
 import re
-from dataclasses import fields
+from argparse import PARSER, ArgumentParser
+from dataclasses import asdict, fields
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from django.apps import apps
+from django.core.management import load_command_class
 from django.db import connection
 
 import queues
@@ -25,16 +27,71 @@ REFERENCE = ROOT / "docs" / "reference"
 OUR_VARIABLES = ("DEADLETTERS_", "DATABASE_URL", "CELERY_BROKER_URL")
 
 
+def read_section(page: str, heading: str) -> str:
+    return (REFERENCE / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+
+
+def read_first_column(section: str) -> list[str]:
+    """Return the code spans in the first column of a section's tables."""
+    return re.findall(r"`(.+?)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
+
+
 def get_documented_settings(heading: str) -> set[str]:
-    """Return the names in the first column of the tables under a heading of the settings reference."""
-    section = (REFERENCE / "settings.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    first_cells = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
-    return set(re.findall(r"`([A-Z_]+)`", " ".join(first_cells)))
+    return set(read_first_column(read_section("settings.md", heading)))
+
+
+def get_documented_defaults(heading: str) -> dict[str, str]:
+    """Return the code span that starts each setting's default. A default that is described in words is left out."""
+    return dict(re.findall(r"^\| `(\w+)` \| `(.+?)`", read_section("settings.md", heading), re.MULTILINE))
 
 
 @pytest.mark.parametrize(("heading", "settings_class"), [("`QUEUES`", QueueSettings), ("`DEADLETTERS`", Conf)])
 def test_every_setting_is_documented(heading: str, settings_class: type) -> None:
     assert get_documented_settings(heading) == {field.name.upper() for field in fields(settings_class)}
+
+
+@pytest.mark.parametrize(("heading", "settings_class"), [("`QUEUES`", QueueSettings), ("`DEADLETTERS`", Conf)])
+def test_documented_defaults_of_settings_are_the_real_ones(heading: str, settings_class: type) -> None:
+    defaults = {name.upper(): value for name, value in asdict(settings_class()).items()}
+
+    documented = {name: ast.literal_eval(text) for name, text in get_documented_defaults(heading).items()}
+
+    assert documented == {
+        name: list(value) if isinstance(value, tuple) else value
+        for name, value in defaults.items()
+        if name not in ("DEAD_LETTER_STORE", "JOURNAL_DIR")  # These depend on the project.
+    }
+
+
+def test_documented_defaults_of_environment_variables_are_the_real_ones() -> None:
+    source = "\n".join(path.read_text() for path in (ROOT / "deadletters" / "standalone").rglob("*.py"))
+    literals = re.findall(r'\benv\.\w+\(\s*"(\w+)",\s+(?:default=)?(\d+|True|False|"[^"]+")[,)]', source)
+    defaults = {name: {"True": "on", "False": "off"}.get(text, text.strip('"')) for name, text in literals}
+
+    documented = get_documented_defaults("Environment variables")
+
+    assert defaults
+    assert {name: documented.get(name) for name in defaults} == defaults
+
+
+def list_subcommands(parser: ArgumentParser) -> list[str]:
+    """Return the full names of a parser's subcommands, such as "runs pause"."""
+    names = []
+    for action in parser._actions:  # argparse has no public way to list them.
+        if action.nargs == PARSER:
+            for name, subparser in action.choices.items():
+                names += [f"{name} {child}" for child in list_subcommands(subparser)] or [name]
+    return names
+
+
+@pytest.mark.parametrize(("app", "command"), [("deadletters", "dead_letters"), ("queues", "queues")])
+def test_every_management_subcommand_is_documented(app: str, command: str) -> None:
+    parser = load_command_class(app, command).create_parser("manage.py", command)
+
+    usages = read_first_column(read_section("commands.md", f"`manage.py {command}`"))
+    documented = {match[0] for usage in usages if (match := re.match(r"[a-z][a-z-]*( [a-z][a-z-]*)?", usage))}
+
+    assert documented == set(list_subcommands(parser))
 
 
 def test_every_environment_variable_is_documented() -> None:
@@ -83,9 +140,9 @@ def test_documented_signature_is_the_real_one(name: str, signature: str) -> None
 
 
 def test_every_public_name_for_connectors_is_documented_and_can_be_imported() -> None:
-    documented = re.findall(r"^::: (\S+)$", (REFERENCE / "connectors.md").read_text(), re.MULTILINE)
+    signatures = read_first_column(read_section("connectors.md", "Python API"))
 
-    assert sorted(documented) == sorted(f"deadletters.connectors.{name}" for name in connectors.__all__)
+    assert sorted(signature.partition("(")[0] for signature in signatures) == sorted(connectors.__all__)
     assert all(getattr(connectors, name) for name in connectors.__all__)
 
 

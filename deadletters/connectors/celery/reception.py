@@ -2,7 +2,7 @@
 
 Silence alone proves nothing, because the dashboard may be the one that is down or overloaded. It is therefore measured
 up to `HEARD_UNTIL` instead of the present. That time stands still during an outage, and until the workers have had time
-to return, so live workers stay live and silent ones stay silent. See `docs/reference/protocol.md`.
+to return, so live workers stay live and silent ones stay silent.
 """
 
 import time

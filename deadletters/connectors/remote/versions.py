@@ -1,4 +1,4 @@
-"""Refuse the Python client if it is older than version 0.3.0. See `docs/reference/protocol.md`.
+"""Refuse the Python client if it is older than version 0.3.0.
 
 A client whose heartbeat is refused sends nothing else, so its records stay in its spool. It logs only the status, so
 the explanation goes to the dashboard's log and its Sources page. The worker is not saved, because the alert about a
