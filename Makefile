@@ -13,12 +13,13 @@
 #   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
 #   test-kafka       Run the tests that need Java: a real Kafka broker, Spring, Kafka Connect and Kafka Streams.
 #   test-machines    Silence the database, a web server, a worker and the broker in turn, or one with ONLY=name.
+#   screenshots      Regenerate the pictures in docs/images from the demo. It needs Chromium.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 #   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.
 .DEFAULT_GOAL := run
 .PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
-.PHONY: kafka test-kafka java
+.PHONY: kafka test-kafka java screenshots
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -111,6 +112,9 @@ soak: $(INSTALLED)
 
 recovery: $(INSTALLED)
 	@$(SERVICES) $(PY) -m tests.bench.recovery $(ARGS)
+
+screenshots: $(INSTALLED)
+	@$(PY) -m tests.screenshots
 
 clean:
 	rm -rf .venv .venv-* build dist .complexipy_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis

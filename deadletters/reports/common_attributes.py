@@ -1,7 +1,6 @@
 """Find the payload fields, headers, subjects and builds that set some letters apart from other letters.
 
-Successful messages are deleted from their queue, so the baseline is always other dead letters. The method is described
-for users in `docs/operator-guide/common-attributes.md`.
+Successful messages are deleted from their queue, so the baseline is always other dead letters.
 """
 
 from collections import Counter
