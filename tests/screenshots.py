@@ -107,9 +107,7 @@ def run_demo() -> Iterator[tuple[str, str]]:
             "DEADLETTERS_DATA_DIR": str(data),
             "DEADLETTERS_PORT": str(get_free_port()),
             "DEADLETTERS_GENERATION": "2026.10.1",
-            # These two keep the reminders about the set-up off the overview.
             "DEADLETTERS_RETENTION_DAYS": "recovered=30,given_up=365",
-            "DEADLETTERS_ALERT_CHANNELS": '{"chat": "json://127.0.0.1:9/"}',
         }
         command = [sys.executable, "-m", "deadletters.standalone", "run"]
         with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as demo:
