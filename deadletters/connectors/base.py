@@ -414,7 +414,7 @@ class Connector:
     def redeliver(self, message: Redelivery) -> None:
         """Send a message to its destination once, and return only after the source has accepted it.
 
-        An exception other than `NotReady` counts as a failed attempt. After three, the letter is reopened with it.
+        An exception that is not listed below counts as a failed attempt. After three, the letter reopens with it.
 
         Raises:
             NotReady: The source is unavailable and certainly does not have the message.

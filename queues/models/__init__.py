@@ -1,6 +1,6 @@
 """Models of the queues app.
 
-Tables named `wh_*` follow Whizbang's documented schema so that services in other languages can share them. They include
+Tables named `wh_*` follow Whizbang's documented schema, but cannot be shared with a Whizbang application. They include
 some columns that this package stores and restores but does not use.
 """
 
