@@ -34,6 +34,10 @@ class Message(NamedTuple):
     kept_options: dict[str, str]
 
     @property
+    def queue(self) -> str:
+        return str(json.loads(self.members["queue_name"]))
+
+    @property
     def token(self) -> str | None:
         return get_text(self.options, TOKEN_HEADER) or None
 

@@ -117,6 +117,10 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
     kept = {name: value for name, value in remove_failure_headers(headers).items() if name != TOKEN_HEADER}
 
     if wrapper.get("format") == "dramatiq" and (actor_message := dramatiq.parse_message(body)):
+        # The name in SQS may begin with the broker's namespace, so the body cannot be rewritten as it is for RabbitMQ.
+        queue = actor_message.queue
+        if message.is_rerouted and message.destination != queue and not message.destination.endswith(f"_{queue}"):
+            raise Terminal(f'Dramatiq would acknowledge this message in its own queue. Send it to "{queue}".')
         return b64encode(actor_message.restart(message.token)), kept
     if wrapper.get("format") == "nservicebus":
         body, kept = _pack_nservicebus(message, body, kept, wrapper)

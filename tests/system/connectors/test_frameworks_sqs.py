@@ -2,15 +2,17 @@
 
 import json
 from base64 import b64decode, b64encode
+from uuid import uuid4
 
 import pytest
 
-from deadletters.connectors import TOKEN_HEADER
+from deadletters.connectors import TOKEN_HEADER, Redelivery
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.sqs import envelopes
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.triage.letters.services import edit
+from queues import Terminal
 from tests.support.connectors import build_message, import_from_source, recover_and_drain
 from tests.support.framework_samples import DRAMATIQ, EVENT, build_lambda_record
 from tests.unit.connectors.test_rabbitmq_headers import NSERVICEBUS
@@ -122,6 +124,26 @@ def test_dramatiq_message_starts_afresh(sqs, lea, is_wrapped):
     sent = json.loads(b64decode(body))
     assert sent["message_timestamp"] > DRAMATIQ["message_timestamp"]
     assert sent | {"message_timestamp": 1} == DRAMATIQ | {"options": {"max_retries": 2, **attributes}}
+
+
+def reroute_dramatiq_message(destination):
+    fields = {"id": uuid4(), "type": "charge", "token": "t", "identity": None, "headers": {}, "properties": {}}
+    return envelopes.pack(
+        Redelivery(body=encode(DRAMATIQ).encode(), destination=destination, is_edited=False, is_rerouted=True, **fields)
+    )
+
+
+@pytest.mark.parametrize("destination", ["default", "shop_default"])
+def test_dramatiq_message_can_be_sent_to_its_own_queue(destination):
+    body, _ = reroute_dramatiq_message(destination)
+
+    assert json.loads(b64decode(body))["queue_name"] == "default"
+
+
+@pytest.mark.parametrize("destination", ["urgent", "nondefault"])
+def test_dramatiq_message_is_not_sent_to_another_queue(destination):
+    with pytest.raises(Terminal, match="own queue"):
+        reroute_dramatiq_message(destination)
 
 
 def test_edited_dramatiq_message_returns_to_its_letter_without_its_attributes(sqs, lea):
