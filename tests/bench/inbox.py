@@ -1,4 +1,4 @@
-"""Benchmarks of real worker processes. `docs/performance.md` describes the method."""
+"""Benchmarks of real worker processes. `tests/bench/README.md` describes the method."""
 
 import re
 import time

@@ -1,4 +1,4 @@
-"""A fleet of workers against `deadletters run`. `docs/performance.md` describes the scenarios."""
+"""A fleet of workers against `deadletters run`. `tests/bench/README.md` describes the scenarios."""
 
 import math
 import random
