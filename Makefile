@@ -4,6 +4,7 @@
 #   test      Run the tests in tests/quick.txt, which touch every feature. Pass pytest options or other paths in ARGS.
 #   test-all  Run the other tests too, including the slow ones.
 #   lint      Check formatting, complexity, types, import layers, settings, migrations and the documentation.
+#   dist      Build the sdist and the wheel of both distributions into dist/, and check them.
 #   bench     Run the benchmarks, or one of them with ONLY=name.
 #   soak      Process 200,000 messages while killing workers.
 #   recovery  Recover 100,000 dead letters.
@@ -19,7 +20,7 @@
 #   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.
 .DEFAULT_GOAL := run
 .PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
-.PHONY: kafka test-kafka java screenshots
+.PHONY: kafka test-kafka java screenshots dist
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -103,6 +104,13 @@ lint: $(INSTALLED)
 	DEADLETTERS_HTTPS=on DEADLETTERS_CAPTURE_CELERY=off $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING
 	$(SERVICES) $(PY) manage.py makemigrations --check --dry-run
 	$(PY) -m mkdocs build --strict
+
+# Each wheel is built from its sdist, with the locked version of Hatchling.
+dist: $(INSTALLED)
+	rm -rf dist
+	$(PY) -m build --no-isolation --outdir dist/deadletters .
+	$(PY) -m build --no-isolation --outdir dist/deadletters-client deadletters/client
+	$(PY) -m twine check --strict dist/*/*
 
 bench: $(INSTALLED)
 	@DEADLETTERS_DEMO=off $(PY) -m deadletters.standalone services --durable -- $(PY) -m tests.bench $(ONLY) $(ARGS)

@@ -1,30 +1,47 @@
-"""Compute the version of both distributions when they are built. pip replaces a package only if its version differs."""
+"""Compute the version of both distributions when they are built. pip replaces a package only if its version differs.
+
+A wheel that is built from an sdist does not run this code. Hatchling reads its version from the sdist's `PKG-INFO`.
+"""
 
 import hashlib
 import subprocess
 from pathlib import Path
 
-LAST_RELEASE = "0.3.0"
+VERSION = "0.4.0"
+"""The release that this code is, or will become."""
+
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("pyproject.toml", "deadletters/**/*", "queues/**/*", "static/**/*", "templates/**/*")
+GENERATED = {"__pycache__", "dist"}
 
 
 def compute_version() -> str:
-    """Return a version such as "0.3.0.post1798331876+h3f9a0c1d".
+    """Return `VERSION` in an unchanged checkout of its tag, and otherwise one such as "0.4.0.dev1798331876+h3f9a0c1d".
 
     The time of the commit orders the versions. The digest of the source files tells them apart, even without Git.
     """
+    tag = f"v{VERSION}"
+    is_tagged = _run_git("tag", "--no-column", "--points-at=HEAD", "--list", tag) == tag
+    if is_tagged and _run_git("status", "--porcelain", "--untracked-files=normal") == "":
+        return VERSION
+    commit_time = _run_git("log", "-1", "--no-show-signature", "--format=%ct") or 0
+    return f"{VERSION}.dev{commit_time}+h{_compute_digest()}"
+
+
+def _compute_digest() -> str:
     digest = hashlib.sha256()
     for path in sorted(path for pattern in SOURCES for path in ROOT.glob(pattern)):
-        if path.is_file() and "__pycache__" not in path.parts:
-            digest.update(bytes(path.relative_to(ROOT)) + hashlib.sha256(path.read_bytes()).digest())
-    return f"{LAST_RELEASE}.post{_read_commit_time()}+h{digest.hexdigest()[:8]}"
+        name = path.relative_to(ROOT)
+        if path.is_file() and GENERATED.isdisjoint(name.parts):
+            digest.update(bytes(name) + hashlib.sha256(path.read_bytes()).digest())
+    return digest.hexdigest()[:8]
 
 
-def _read_commit_time() -> int:
-    """Return the Unix time of the current commit, or 0 without a repository or the git program."""
-    command = ["git", f"--git-dir={ROOT / '.git'}", "log", "-1", "--no-show-signature", "--format=%ct"]
+def _run_git(*arguments: str) -> str | None:
+    """Return the output of a Git command, or None without a repository or the git program."""
+    command = ["git", f"--git-dir={ROOT / '.git'}", f"--work-tree={ROOT}", "--no-optional-locks", *arguments]
     try:
-        return int(subprocess.run(command, capture_output=True, check=True, timeout=30).stdout)
+        result = subprocess.run(command, capture_output=True, check=True, timeout=30)
     except (OSError, subprocess.SubprocessError):
-        return 0
+        return None
+    return result.stdout.decode(errors="replace").strip()

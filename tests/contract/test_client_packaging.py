@@ -3,8 +3,6 @@
 import os
 import shutil
 import subprocess
-import zipfile
-from importlib.metadata import PathDistribution
 from pathlib import Path
 
 import pytest
@@ -14,7 +12,7 @@ from deadletters.client.build_version import compute_version
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, RemoteSource
 from tests.contract.test_packaging import PYPROJECT, ROOT, list_files
-from tests.support.client_wheel import build_client_wheel, create_environment
+from tests.support.client_wheel import build_client_wheel, create_environment, read_distribution, read_files
 from tests.support.workers import eventually
 
 pytestmark = pytest.mark.slow
@@ -48,20 +46,15 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_client_wheel(tmp_path_factory.mktemp("wheel"))
 
 
-def read_files(wheel: Path) -> dict[str, bytes]:
-    with zipfile.ZipFile(wheel) as archive:
-        return {name: archive.read(name) for name in archive.namelist() if ".dist-info/" not in name}
-
-
 def test_wheel_contains_exactly_the_client_and_the_common_code(wheel):
-    names = {"deadletters/__init__.py", *list_files("deadletters/client", "deadletters/common")}
+    names = {"deadletters/__init__.py", "deadletters/py.typed", *list_files("deadletters/client", "deadletters/common")}
 
-    assert read_files(wheel) == {name: (ROOT / name).read_bytes() for name in names}
+    files = {f"deadletters_client/{name}": (ROOT / name).read_bytes() for name in names}
+    assert read_files(wheel) == files | {"deadletters_client.pth": b"deadletters_client\n"}
 
 
 def test_wheel_requires_only_celery_and_has_the_versions_of_the_full_project(wheel):
-    (directory,) = [path for path in zipfile.Path(wheel).iterdir() if path.name.endswith(".dist-info")]
-    client, project = PathDistribution(directory), PYPROJECT["project"]
+    client, project = read_distribution(wheel), PYPROJECT["project"]
 
     floors = [line for line in project["dependencies"] if line.startswith(("amqp>", "billiard>", "celery>", "kombu>"))]
     assert set(map(Requirement, client.requires)) == set(map(Requirement, floors))

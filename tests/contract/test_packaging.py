@@ -13,6 +13,17 @@ from tests.support.host_project import create_host_project
 
 ROOT = Path(__file__).parents[2]
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+CLIENT_BUILD_FILES = {
+    f"deadletters/client/{name}"
+    for name in (
+        "LICENSE",
+        "README.md",
+        "build_version.py",
+        "deadletters_client.pth",
+        "hatch_build.py",
+        "pyproject.toml",
+    )
+}
 
 
 @pytest.fixture(scope="module")
@@ -24,12 +35,13 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def list_files(*folders: str) -> set[str]:
-    return {
+    names = {
         str(path.relative_to(ROOT))
         for folder in folders
         for path in (ROOT / folder).rglob("*")
         if path.is_file() and path.suffix != ".pyc" and path.name != ".keep"
     }
+    return names - CLIENT_BUILD_FILES
 
 
 def test_wheel_contains_exactly_the_source_files(wheel: Path) -> None:
@@ -38,6 +50,7 @@ def test_wheel_contains_exactly_the_source_files(wheel: Path) -> None:
 
     assets = {f"deadletters/{name}" for name in list_files("templates", "static")}
     assert packaged == list_files("deadletters", "queues") | assets
+    assert {"deadletters/py.typed", "queues/py.typed"} <= packaged
     assert any(name.endswith(".sql") for name in packaged)
     assert any(name.endswith(".html") for name in packaged)
 

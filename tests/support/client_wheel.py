@@ -5,12 +5,14 @@ import sys
 import sysconfig
 import venv
 import zipfile
-from importlib.metadata import Distribution, distribution
+from importlib.metadata import Distribution, PathDistribution, distribution
 from pathlib import Path
 
 from packaging.requirements import Requirement
 
 CLIENT = Path(__file__).parents[2] / "deadletters" / "client"
+OLDEST_RELEASE = "34b8d872"
+"""The commit of version 0.3.0."""
 
 
 def build_client_wheel(directory: Path, source: str | Path = CLIENT) -> Path:
@@ -21,21 +23,34 @@ def build_client_wheel(directory: Path, source: str | Path = CLIENT) -> Path:
     return wheel
 
 
-def create_environment(directory: Path, wheel: Path, *packages: str) -> Path:
+def read_files(wheel: Path) -> dict[str, bytes]:
+    """Return the contents of a wheel by path, without its metadata."""
+    with zipfile.ZipFile(wheel) as archive:
+        return {name: archive.read(name) for name in archive.namelist() if ".dist-info/" not in name}
+
+
+def read_distribution(wheel: Path) -> Distribution:
+    (directory,) = [path for path in zipfile.Path(wheel).iterdir() if path.name.endswith(".dist-info")]
+    return PathDistribution(directory)
+
+
+def create_environment(directory: Path, wheel: Path | None, *packages: str) -> Path:
     """Create a virtual environment with a wheel, some packages and their requirements. Return its Python.
 
     The packages are links to those of the test's own environment.
     """
     venv.create(directory, symlinks=True)
     site = Path(sysconfig.get_path("purelib", "venv", {"base": directory}))
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(site)
 
     def list_requirements(package: Distribution) -> set[str]:
         requirements = map(Requirement, package.requires or ())
         return {each.name for each in requirements if not each.marker or each.marker.evaluate({"extra": ""})}
 
-    missing, linked = {*packages, *list_requirements(Distribution.at(next(site.glob("*.dist-info"))))}, set()
+    missing, linked = set(packages), set()
+    if wheel:
+        with zipfile.ZipFile(wheel) as archive:
+            archive.extractall(site)
+        missing |= list_requirements(read_distribution(wheel))
     while missing:
         linked.add(name := missing.pop())
         package = distribution(name)

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from types import FrameType, TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.json_safe import SizeLimit, pairs_to_json_safe
@@ -31,6 +31,10 @@ class Subject:
 
     type: str
     id: str
+
+    if TYPE_CHECKING:  # The ID that is passed can be any object, such as an integer or a UUID.
+
+        def __init__(self, type: str, id: object) -> None: ...  # noqa: A002
 
     def __post_init__(self) -> None:
         for name, part in (("type", self.type), ("id", self.id)):

@@ -25,8 +25,8 @@ _RUNNER_PATH = re.compile(r"/celery/app/trace\.py|/queues/(?:drainer/|core/calli
 _BACKEND_PATH = re.compile(r"/(?:celery/backends|django/db/backends|kombu|queues/transports)/")
 _TASK_PATH = re.compile(r"/(?:tasks|handlers)(?:\.py|/[^/]+)$")
 _WRAPPER_PACKAGE = re.compile(
-    r"celery(?:_\w+)?|queues|deadletters|django|asgiref|anyio|gevent|eventlet|billiard|pydantic|tenacity|backoff|stamina"
-    r"|sentry_sdk|opentelemetry|ddtrace|newrelic|elasticapm|wrapt|(?:retrying|six|decorator)\.py|retry"
+    r"celery(?:_\w+)?|queues|deadletters(?:_client)?|django|asgiref|anyio|gevent|eventlet|billiard|pydantic|tenacity"
+    r"|backoff|stamina|sentry_sdk|opentelemetry|ddtrace|newrelic|elasticapm|wrapt|(?:retrying|six|decorator)\.py|retry"
 )
 _WRAPPER_FUNCTION = re.compile(r"__call__|^_*inner$|wrappe[dr]|decorat(?:ed|or)")
 _FORWARDED_ARGUMENTS = re.compile(r"\*\w+,\s*\*\*\w")

@@ -16,6 +16,7 @@ from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from deadletters.triage.letters import services
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.client_wheel import OLDEST_RELEASE
 from tests.support.factories import create_user
 from tests.support.programs import skip_or_fail
 from tests.support.waiting import MINUTE, pass_time
@@ -30,8 +31,6 @@ OTHERS = [
     Setup("gevent", "valkey", "newest", "redis", "sentry", "http"),
     Setup("solo", "classic", "newest", "redis", "otel"),
 ]
-OLDEST_CLIENT = "34b8d872"
-"""Version 0.3.0."""
 
 INTENDED = [{"user": 7, "news": True}]
 BOUND = ["original", "inserted", "reordered", "keyword_only", "locked", "autoretried"]
@@ -158,7 +157,7 @@ def test_each_worker_of_a_rolling_deployment_binds_the_call_for_itself(deploy, u
 def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy, user, tmp_path):
     archive, old = tmp_path / "old.zip", tmp_path / "old"
     paths = [f"deadletters/{name}" for name in ("__init__.py", "client", "common")]
-    if subprocess.run(["git", "archive", "-o", archive, OLDEST_CLIENT, *paths], cwd=ROOT, check=False).returncode:
+    if subprocess.run(["git", "archive", "-o", archive, OLDEST_RELEASE, *paths], cwd=ROOT, check=False).returncode:
         skip_or_fail("This test needs the Git history")
     with ZipFile(archive) as files:
         files.extractall(old)

@@ -99,7 +99,14 @@ def test_line_does_not_count_for_a_soft_time_limit():
 
 
 @pytest.mark.parametrize(
-    "wrapper", ["sentry_sdk/utils.py:reraise", "celery_once/tasks.py:run", "opentelemetry/a.py:f", "new/a.py:wrapper"]
+    "wrapper",
+    [
+        "sentry_sdk/utils.py:reraise",
+        "celery_once/tasks.py:run",
+        "opentelemetry/a.py:f",
+        "new/a.py:wrapper",
+        "deadletters_client/deadletters/client/a.py:f",
+    ],
 )
 def test_installed_task_is_application_code(wrapper):
     installed, checkout = (
