@@ -34,6 +34,7 @@ def source(tmp_path: Path) -> Path:
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).touch()
     (root / SCRIPT).parent.mkdir()
+    (root / SCRIPT).with_name("__init__.py").touch()
     for name in (*CLIENT_BUILD_FILES, ".gitignore", "LICENSE", "pyproject.toml"):
         shutil.copy(ROOT / name, root / name)
     return root
