@@ -19,7 +19,9 @@ BUILD_SCRIPTS = {"build_version.py", "hatch_build.py"}
 
 
 class ClientFilesHook(BuildHookInterface[Any]):
-    def initialize(self, version: str, build_data: dict[str, Any]) -> None:  # noqa: ARG002
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        if version == "editable":  # `dev-mode-dirs` points at the checkout.
+            return
         root = Path(self.root)
         is_sdist = (root / "PKG-INFO").exists()
         package = root / TARGET if is_sdist else root.parent

@@ -58,8 +58,8 @@ def refund(order_id: int) -> None:
         raise Terminal("The card was declined")
 """
 MISTAKES = {
-    FULL_NAME: "from queues import send\nsend('shop.Charge', {}, delay=60)\n",
-    CLIENT_NAME: "from deadletters.client import connect\nconnect(None, token=1)\n",
+    FULL_NAME: "from queues import send\nsend('shop.Charge', {}, delay=60)\nfrom queues import sned\n",
+    CLIENT_NAME: "from deadletters.client import connect\nconnect(None, token=1)\nfrom deadletters.client import con\n",
 }
 
 
@@ -174,8 +174,17 @@ def test_wheel_replaces_the_oldest_release(wheels, python, name, tmp_path):
     assert run_client(python).is_relative_to(site)
 
 
+def test_editable_client_is_imported_from_the_checkout(python, tmp_path):
+    build = f"from hatchling.build import build_editable; build_editable({str(tmp_path)!r})"
+    subprocess.run([sys.executable, "-c", build], cwd=CLIENT, check=True)
+
+    install(python, *tmp_path.glob("*.whl"))
+
+    assert run_client(python) == ROOT
+
+
 @pytest.mark.parametrize(("name", "code"), [(FULL_NAME, HANDLERS), (CLIENT_NAME, SERVICE)], ids=SOURCES)
-def test_mypy_accepts_a_typed_project_and_finds_a_wrong_argument(wheels, name, code, tmp_path):
+def test_mypy_accepts_a_typed_project_and_finds_a_wrong_argument_or_name(wheels, name, code, tmp_path):
     python = create_environment(tmp_path / "venv", wheels[name])
     (tmp_path / "shop.py").write_text(code)
     (tmp_path / "mistake.py").write_text(MISTAKES[name])
@@ -184,4 +193,6 @@ def test_mypy_accepts_a_typed_project_and_finds_a_wrong_argument(wheels, name, c
     result = subprocess.run(command, cwd=tmp_path, env={"PATH": os.environ["PATH"]}, capture_output=True, text=True)
 
     errors = [(line.split()[0], line.split()[-1]) for line in result.stdout.splitlines() if ": error:" in line]
-    assert errors == [("mistake.py:2:", "[arg-type]")], result.stdout + result.stderr
+    assert errors == [("mistake.py:2:", "[arg-type]"), ("mistake.py:3:", "[attr-defined]")], (
+        result.stdout + result.stderr
+    )
