@@ -59,7 +59,11 @@ def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[F
 
 
 def _list_due_incidents(rule: AlertRule, now: datetime) -> list[Incident]:
-    """Return the incidents to read, in order. In a backlog, every second one has one of a source's newest letters."""
+    """Return the incidents to read, the longest due first.
+
+    In a backlog, they alternate with the incidents of each source's newest letters, so that a storm in one source does
+    not delay the alerts of another.
+    """
     due = rule.incidents.filter(due_at__lte=now).order_by("due_at", "is_announced", "started_at")
     incidents = [*due.filter(has_ended=False)[:MAX_FINDINGS], *due.filter(has_ended=True)[:MAX_ENDED]]
     incidents.sort(key=attrgetter("due_at"))
