@@ -8,10 +8,12 @@ if TYPE_CHECKING:
 __all__ = ["CeleryConnector"]
 
 
-def __getattr__(name: str) -> "type[CeleryConnector]":
-    """Import the connector on first use: it needs the import pipeline, which reads tasks with this package."""
-    if name != "CeleryConnector":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from deadletters.connectors.celery.connector import CeleryConnector
+if not TYPE_CHECKING:  # Otherwise a type checker would accept any name.
 
-    return CeleryConnector
+    def __getattr__(name: str) -> "type[CeleryConnector]":
+        """Import the connector on first use: it needs the import pipeline, which reads tasks with this package."""
+        if name != "CeleryConnector":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from deadletters.connectors.celery.connector import CeleryConnector
+
+        return CeleryConnector
