@@ -2,18 +2,25 @@
 
 They never mark a failure as permanent; only application code can decide that. Exceptions are matched by class name, so
 the libraries need not be installed.
+
+The default policies send a letter most often if its request was certainly not served, which is what TRANSPORT_NOT_READY
+and THROTTLED mean. A request that may have taken effect, or about which there is any doubt, is a TRANSPORT_EXCEPTION.
 """
 
 import errno
 from collections.abc import Mapping
+from traceback import walk_tb
 
 from deadletters.common.failures.codes import get_http_status, get_sqlstate
 from deadletters.common.introspect import qualified_name, safe_getattr, safe_isinstance
-from queues.core.outcomes import Classification, Classifier, FailureReason
+from queues.core.outcomes import OUTAGE_REASONS, Classification, Classifier, FailureReason, unwrap
 
 _BY_SQLSTATE = {
     "25006": FailureReason.TRANSPORT_NOT_READY,  # read-only: a standby that is not promoted yet
     "57P03": FailureReason.TRANSPORT_NOT_READY,  # the server is starting up or shutting down
+    "08001": FailureReason.TRANSPORT_NOT_READY,  # the client could not connect
+    "08004": FailureReason.TRANSPORT_NOT_READY,  # the server rejected the connection
+    "40003": FailureReason.TRANSPORT_EXCEPTION,  # the statement may have completed
     "08": FailureReason.TRANSPORT_EXCEPTION,
     "57": FailureReason.TRANSPORT_EXCEPTION,
     "58": FailureReason.TRANSPORT_EXCEPTION,
@@ -33,23 +40,40 @@ _BY_STATUS = {
     503: FailureReason.THROTTLED,
 }
 
+_AWS_THROTTLING_CODES = """
+    Throttling ThrottlingException ThrottledException RequestThrottled RequestThrottledException RequestLimitExceeded
+    TooManyRequestsException ProvisionedThroughputExceededException
+""".split()  # noqa: SIM905
+"""AWS sends most of these with status 400."""
+
+_SMTP_TRY_LATER = (421, 450, 451, 452)
+"""The transient negative replies of RFC 5321, section 4.2.3."""
+
 _NETWORK_DOWN = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH}
 
 _CLASSES: Mapping[FailureReason | None, str] = {
-    FailureReason.TRANSPORT_NOT_READY: "deadletters.NotReady queues.DestinationTimeout",
+    FailureReason.TRANSPORT_NOT_READY: """
+        deadletters.NotReady queues.DestinationTimeout builtins.ConnectionRefusedError socket.gaierror socket.herror
+        ssl.SSLCertVerificationError smtplib.SMTPConnectError
+        psycopg.ConnectionTimeout psycopg_pool.PoolTimeout psycopg_pool.TooManyRequests kombu.LimitExceeded
+        redis.BusyLoadingError redis.MaxConnectionsError valkey.BusyLoadingError valkey.MaxConnectionsError
+        httpx.ConnectError httpx.ConnectTimeout httpx.PoolTimeout
+        httpcore.ConnectError httpcore.ConnectTimeout httpcore.PoolTimeout requests.ConnectTimeout
+        urllib3.ConnectTimeoutError urllib3.NewConnectionError urllib3.EmptyPoolError
+        aiohttp.ClientConnectorError aiohttp.ConnectionTimeoutError
+    """,
     FailureReason.TRANSPORT_EXCEPTION: """
         deadletters.PublishUnconfirmed builtins.ConnectionError builtins.TimeoutError asyncio.IncompleteReadError
-        socket.gaierror socket.herror ssl.SSLError urllib.URLError
-        http.BadStatusLine http.IncompleteRead smtplib.SMTPConnectError smtplib.SMTPServerDisconnected
+        ssl.SSLError urllib.URLError http.BadStatusLine http.IncompleteRead smtplib.SMTPServerDisconnected
         psycopg.OperationalError psycopg.InterfaceError psycopg2.OperationalError psycopg2.InterfaceError
         asyncpg.InterfaceError asyncpg.PostgresConnectionError
-        kombu.OperationalError kombu.LimitExceeded amqp.ConnectionError amqp.ChannelError amqp.MessageNacked
+        kombu.OperationalError amqp.ConnectionError amqp.ChannelError amqp.MessageNacked
         redis.ConnectionError redis.TimeoutError redis.ReadOnlyError redis.ClusterDownError redis.TryAgainError
         valkey.ConnectionError valkey.TimeoutError valkey.ReadOnlyError valkey.ClusterDownError valkey.TryAgainError
         httpx.TransportError httpcore.NetworkError httpcore.ProtocolError httpcore.ProxyError httpcore.TimeoutException
         requests.ConnectionError requests.Timeout requests.ChunkedEncodingError
         urllib3.TimeoutError urllib3.ProtocolError urllib3.ProxyError urllib3.SSLError urllib3.MaxRetryError
-        urllib3.NewConnectionError aiohttp.ClientConnectionError aiohttp.ClientPayloadError
+        aiohttp.ClientConnectionError aiohttp.ClientPayloadError
     """,
     FailureReason.MESSAGE_BODY_TOO_LARGE: "deadletters.MessageTooLarge",
     FailureReason.THROTTLED: "redis.OutOfMemoryError valkey.OutOfMemoryError rest_framework.Throttled",
@@ -68,7 +92,18 @@ _CLASSES: Mapping[FailureReason | None, str] = {
 }
 """Class names in the form "package.Name". Submodules are omitted because they change between versions."""
 
-_UNAVAILABLE_REASONS = {FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION, FailureReason.THROTTLED}
+_WRAPPERS = """
+    urllib.URLError requests.ConnectionError urllib3.MaxRetryError urllib3.ProxyError urllib3.SSLError
+    kombu.OperationalError redis.ConnectionError redis.TimeoutError valkey.ConnectionError valkey.TimeoutError
+""".split()  # noqa: SIM905
+"""These are raised both before and after a request is sent. Only the error that they wrap tells which."""
+
+_CONNECTING = """
+    socket.create_connection ssl.do_handshake smtplib.connect psycopg.connect psycopg2.connect asyncpg.connect
+    amqp.connect redis._connect valkey._connect
+""".split()  # noqa: SIM905
+"""Functions, as "package.name", that only open a connection. A timeout or a reset in them precedes the request."""
+
 _BY_CLASS = {name: reason for reason, names in _CLASSES.items() for name in names.split()}
 _DJANGO_CONNECTION = {"django.db.utils.OperationalError", "django.db.utils.InterfaceError"}
 
@@ -93,7 +128,31 @@ def by_class(exc: BaseException) -> Classification | None:
 def is_unavailable(exc: BaseException) -> bool:
     """Return True if the exception's class indicates that a remote service is unreachable or overloaded."""
     classification = by_class(exc)
-    return classification is not None and classification.reason in _UNAVAILABLE_REASONS
+    return classification is not None and classification.reason in OUTAGE_REASONS
+
+
+def by_unsent_request(exc: BaseException) -> Classification | None:
+    """Recognise a network error whose class leaves open that it occurred before the request was sent."""
+    if by_class(exc) != _retryable(FailureReason.TRANSPORT_EXCEPTION):
+        return None
+    for error in unwrap(exc):
+        is_unsent = _retryable(FailureReason.TRANSPORT_NOT_READY) in (by_class(error), by_connection(error))
+        if is_unsent or not _get_functions(error).isdisjoint(_CONNECTING):
+            return _retryable(FailureReason.TRANSPORT_NOT_READY)
+        if not any(_get_short_name(cls) in _WRAPPERS for cls in type(error).__mro__):
+            break
+    return None
+
+
+def by_smtp_reply(exc: BaseException) -> Classification | None:
+    """Classify the replies with which a mail server asks `smtplib` to try again later."""
+    codes = [safe_getattr(exc, "smtp_code")]
+    if type(recipients := safe_getattr(exc, "recipients")) is dict:  # SMTPRecipientsRefused: nobody got the mail.
+        codes += [reply[0] for reply in recipients.values() if type(reply) is tuple and reply]
+    if not any(code in _SMTP_TRY_LATER for code in codes):
+        return None
+    is_reply_to_quit = "smtplib.__exit__" in _get_functions(exc)  # The mail may have been accepted before.
+    return _retryable(FailureReason.TRANSPORT_EXCEPTION if is_reply_to_quit else FailureReason.TRANSPORT_NOT_READY)
 
 
 def by_connection(exc: BaseException) -> Classification | None:
@@ -101,15 +160,19 @@ def by_connection(exc: BaseException) -> Classification | None:
 
     A Django error that wraps a driver's error is skipped, because the driver's error is more specific.
     """
-    is_network_down = safe_isinstance(exc, OSError) and safe_getattr(exc, "errno") in _NETWORK_DOWN
+    if safe_isinstance(exc, OSError) and safe_getattr(exc, "errno") in _NETWORK_DOWN:
+        return _retryable(FailureReason.TRANSPORT_NOT_READY)
     is_raised_by_django = qualified_name(type(exc)) in _DJANGO_CONNECTION and safe_getattr(exc, "__cause__") is None
-    return _retryable(FailureReason.TRANSPORT_EXCEPTION) if is_network_down or is_raised_by_django else None
+    return _retryable(FailureReason.TRANSPORT_EXCEPTION) if is_raised_by_django else None
 
 
 def by_status(exc: BaseException) -> Classification | None:
     """Classify an HTTP error by its status. Most 4xx statuses depend on the application and stay unclassified."""
-    status = get_http_status(exc)
-    if status is None:
+    status = get_http_status(exc) or safe_getattr(exc, "http_status")  # Stripe's name
+    if type(response := safe_getattr(exc, "response")) is dict and "ResponseMetadata" in response:  # botocore
+        is_throttled = response.get("Error", {}).get("Code") in _AWS_THROTTLING_CODES
+        status = 429 if is_throttled else response["ResponseMetadata"].get("HTTPStatusCode")
+    if type(status) is not int:
         return None
     default = FailureReason.TRANSPORT_EXCEPTION if status >= 500 else None
     return _retryable(_BY_STATUS.get(status, default))
@@ -119,10 +182,23 @@ def _retryable(reason: FailureReason | None) -> Classification | None:
     return None if reason is None else Classification(permanent=False, reason=reason)
 
 
+def _get_functions(exc: BaseException) -> set[str]:
+    """Return the functions in an exception's traceback, as "package.name"."""
+    frames = [frame for frame, _ in walk_tb(safe_getattr(exc, "__traceback__"))]
+    return {f"{str(frame.f_globals.get('__name__')).partition('.')[0]}.{frame.f_code.co_name}" for frame in frames}
+
+
 def _get_short_name(cls: type) -> str:
     module, _, name = qualified_name(cls).rpartition(".")
     return f"{module.partition('.')[0].lstrip('_')}.{name}"
 
 
 # The class is checked before the status, so that a parse error with status 400 counts as a serialization error.
-DEFAULT_CLASSIFIERS: tuple[Classifier, ...] = (by_sqlstate, by_class, by_connection, by_status)
+DEFAULT_CLASSIFIERS: tuple[Classifier, ...] = (
+    by_sqlstate,
+    by_smtp_reply,
+    by_unsent_request,
+    by_class,
+    by_connection,
+    by_status,
+)

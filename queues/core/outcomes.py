@@ -1,16 +1,17 @@
 """Decide what follows an attempt, from the exception that the handler raised and the retry limits."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
-from itertools import product
+from traceback import walk_tb
+from typing import Any
 
 from deadletters.common.exceptions import Terminal as Terminal
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.reasons import FailureReason as FailureReason
-from deadletters.common.introspect import safe_isinstance
+from deadletters.common.introspect import safe_getattr, safe_isinstance
 from queues.core.exceptions import InvalidSetting
 
 MAX_WAIT = timedelta(days=36_525)
@@ -18,6 +19,12 @@ MAX_WAIT = timedelta(days=36_525)
 
 NO_LIMIT = -1
 """In the `max_attempts` and `max_delays` columns, this means no limit. NULL means that the default applies."""
+
+OUTAGE_REASONS = (FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION, FailureReason.THROTTLED)
+"""The reasons that blame a dependency."""
+
+_BUGS = (ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, NameError, TypeError)
+_MAX_WRAPPERS = 10
 
 
 class Cause(StrEnum):
@@ -102,6 +109,9 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
 
     A `Delay` anywhere in the chain takes precedence, then a `Terminal`, then the first classification, starting from
     the outermost exception. Anything else is retried.
+
+    A bug in the code that handles an outage is not an outage. A request counts as not served only if no other request
+    in the chain may have been.
     """
     chain = list(walk(error))
     for exception in chain:
@@ -110,14 +120,58 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
 
     is_terminal = any(safe_isinstance(exception, Terminal) for exception in chain)
     reason = FailureReason.UNKNOWN
-    for exception, classifier in product(chain, classifiers):
-        # A broken classifier must not prevent the failure from being recorded.
-        with suppress(Exception):
+    for index, exception in enumerate(chain):
+        if classification := _classify(exception, classifiers):
+            is_terminal, reason = is_terminal or classification.permanent, classification.reason
+            if reason in OUTAGE_REASONS and any(_is_bug_in_error_handling(outer) for outer in chain[:index]):
+                reason = FailureReason.UNKNOWN
+            elif reason in OUTAGE_REASONS and _may_have_taken_effect(chain[index:], classifiers):
+                reason = FailureReason.TRANSPORT_EXCEPTION
+            break
+    return ErrorHandling(action=ErrorAction.TERMINAL if is_terminal else ErrorAction.RETRY, reason=reason)
+
+
+def _classify(exception: BaseException, classifiers: Sequence[Classifier]) -> Classification | None:
+    for classifier in classifiers:
+        with suppress(Exception):  # A broken classifier must not prevent the failure from being recorded.
             classification = classifier(exception)
             if safe_isinstance(classification, Classification):
-                is_terminal, reason = is_terminal or classification.permanent, classification.reason
-                break
-    return ErrorHandling(action=ErrorAction.TERMINAL if is_terminal else ErrorAction.RETRY, reason=reason)
+                return classification
+    return None
+
+
+def _is_bug_in_error_handling(exception: BaseException) -> bool:
+    """Return True for an error such as a KeyError, unless it was deliberately raised `from` another."""
+    return issubclass(type(exception), _BUGS) and safe_getattr(exception, "__cause__") is None
+
+
+def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence[Classifier]) -> bool:
+    """Return True if any request in a chain may have been served, such as the one before a refused fallback."""
+    explained: set[int] = set()
+    for exception in chain:
+        if id(exception) not in explained and (classification := _classify(exception, classifiers)):
+            if classification.reason is FailureReason.TRANSPORT_EXCEPTION:
+                return True
+            explained.update(map(id, unwrap(exception)))
+    return False
+
+
+def unwrap(exception: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and the lower-level errors that it stands for, but not earlier, separate failures."""
+    error: Any = exception
+    for _ in range(_MAX_WRAPPERS):
+        yield error
+        context = safe_getattr(error, "__context__")
+        # Without `from`, a wrapper is raised by the function that caught the original. A system call wraps nothing.
+        raised_in = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))][-1:]
+        caught_in = safe_getattr(safe_getattr(context, "__traceback__"), "tb_frame")
+        is_translated = caught_in in raised_in and type(error).__module__ != "builtins"
+        links = [safe_getattr(error, "__cause__"), safe_getattr(error, "reason"), context if is_translated else None]
+        if type(arguments := safe_getattr(error, "args")) is tuple:
+            links += arguments
+        error = next((link for link in links if safe_isinstance(link, BaseException)), None)
+        if error is None:
+            return
 
 
 @dataclass(frozen=True, kw_only=True)

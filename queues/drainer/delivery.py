@@ -12,6 +12,7 @@ from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import AttemptInterrupted, NotReady, PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import (
+    OUTAGE_REASONS,
     Cause,
     Classifier,
     ErrorAction,
@@ -116,6 +117,10 @@ class Delivery:
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
         attempts = self.row.attempts + 1
         handling = classify_error(error, classifiers)
+        # A time limit is not an outage, whichever error the handler turns its cancellation into.
+        is_overdue = not is_publish and self.deadline is not None and time.monotonic() >= self.deadline
+        if handling.reason in OUTAGE_REASONS and (is_overdue or type(error) is TimeLimitExceeded):
+            handling = replace(handling, reason=FailureReason.UNKNOWN)
         is_final = self.handler and not self.handler.is_repeatable and self.limits.max_attempts == 1
         if is_final and handling.action is ErrorAction.RETRY:
             handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=handling.reason)

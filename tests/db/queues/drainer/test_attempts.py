@@ -1,11 +1,15 @@
 """Attempt limits, delays and backoff."""
 
+import asyncio
+
 import pytest
 
 from deadletters.models import DeadLetter
-from queues import Delay, Subject, Terminal, attribute, attributed
+from queues import Delay, Subject, Terminal, attribute, attributed, handles, send
 from queues.conf import conf
 from queues.core.outcomes import NO_LIMIT, Cause, FailureReason
+from queues.core.sources import INBOX
+from queues.drainer.loop import drain_inline
 from tests.support.sources import always_fail
 
 pytestmark = pytest.mark.django_db
@@ -139,7 +143,22 @@ def test_dead_letter_keeps_the_classified_reason(inbox):
     inbox.put(max_attempts=1)
     inbox.drain()
 
-    assert DeadLetter.objects.get().failure_reason == FailureReason.TRANSPORT_EXCEPTION
+    assert DeadLetter.objects.get().failure_reason == FailureReason.TRANSPORT_NOT_READY
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError, ConnectionResetError, ConnectionRefusedError])
+def test_time_limit_is_not_an_outage(error):
+    @handles("test.Slow", time_limit=0.01, max_attempts=1)
+    async def wait(message):
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError as cancellation:
+            raise error from cancellation
+
+    send("test.Slow", {})
+    drain_inline(INBOX)
+
+    assert DeadLetter.objects.get().failure_reason == FailureReason.MAX_ATTEMPTS_EXCEEDED
 
 
 @pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt, GeneratorExit])
