@@ -1,9 +1,14 @@
 """Loggers that mask what they log. Errors, including PostgreSQL's, often quote the message that caused them."""
 
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import structlog
 
+from deadletters.common.log_records import is_own_logging
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_VALUE_LENGTH = 2_000
@@ -17,7 +22,42 @@ def get_logger(name: str) -> Any:
     print its local variables.
     """
     processors: list[Any] = [structlog.processors.format_exc_info, mask_event, _disable_exc_info]
-    return structlog.wrap_logger(structlog.get_logger(name), processors, structlog.stdlib.BoundLogger)
+    return structlog.wrap_logger(_Output(name), processors, structlog.stdlib.BoundLogger)
+
+
+@contextmanager
+def own_logging() -> Iterator[None]:
+    """Ignore the errors of log handlers and monitors, and keep the block's records from making dead letters."""
+    token = is_own_logging.set(True)
+    try:
+        with suppress(Exception, SystemExit):
+            yield
+    finally:
+        is_own_logging.reset(token)
+
+
+class _Output:
+    """Passes events to structlog if the project has configured it. Otherwise structlog would bypass `logging`."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.structured = structlog.get_logger(name)
+
+    def __getattr__(self, method: str) -> Callable[..., None]:
+        if method not in ("debug", "info", "warning", "error", "exception", "critical"):
+            raise AttributeError(method)
+        return partial(self.write, method)
+
+    def write(self, method: str, /, event: str, **values: Any) -> None:
+        with own_logging():
+            if structlog.is_configured():
+                getattr(self.structured, method)(event, **values)
+                return
+            values.pop("exc_info", None)
+            trace = f"\n{values.pop('exception')}" if "exception" in values else ""
+            details = "".join(f" {key}={value!r}" for key, value in values.items()) + trace
+            # Monitors group records by their template, so the event belongs in it.
+            getattr(logging.getLogger(self.name), method)(event.replace("%", "%%") + "%s", details, exc_info=False)
 
 
 def mask_event(_logger: Any, _method: str, event: Any) -> Any:

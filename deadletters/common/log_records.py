@@ -7,9 +7,13 @@ sees every record.
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, ClassVar
 
 _MAX_FACTORIES = 20
+
+is_own_logging: ContextVar[bool] = ContextVar("is_own_logging", default=False)
+"""True while Deadletters itself is logging. Its records are not errors of the task or handler that is running."""
 
 
 class RecordFactory:
@@ -32,7 +36,7 @@ class RecordFactory:
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record = self.previous(*args, **kwargs)
         # makeLogRecord(), which rebuilds the records of other processes, passes no level.
-        if (record.levelno or 0) >= logging.WARNING:
+        if (record.levelno or 0) >= logging.WARNING and not is_own_logging.get():
             for listener in self.listeners:
                 with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
                     listener(record)

@@ -289,6 +289,7 @@ LOG_PROCESSORS: list[structlog.types.Processor] = [
     structlog.processors.TimeStamper(fmt="iso", utc=True),
     structlog.processors.format_exc_info,
 ]
+FAILURE_LOG_FIELDS = ("source", "message_id", "message_type", "perspective", "destination", "attempt", "cause")
 structlog.configure(
     processors=[*LOG_PROCESSORS, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
     logger_factory=structlog.stdlib.LoggerFactory(),
@@ -315,7 +316,7 @@ LOGGING = {
     "formatters": {
         "structlog": {
             "()": structlog.stdlib.ProcessorFormatter,
-            "foreign_pre_chain": [*LOG_PROCESSORS, mask_event],
+            "foreign_pre_chain": [*LOG_PROCESSORS, structlog.stdlib.ExtraAdder(FAILURE_LOG_FIELDS), mask_event],
             "processor": structlog.processors.JSONRenderer()
             if env.flag("DEADLETTERS_JSON_LOGS", default=False)
             else structlog.dev.ConsoleRenderer(colors=False),

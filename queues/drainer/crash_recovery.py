@@ -6,11 +6,13 @@ If the journal is lost with the host, the next claim after the lease expires tre
 import shutil
 import time
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from datetime import timedelta
 from pathlib import Path
+from typing import NamedTuple
 from uuid import UUID
 
+from deadletters.common.failures.failure import Failure
 from queues.conf import conf
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
@@ -32,6 +34,13 @@ MAX_JOURNAL_AGE_SECONDS = 3600
 """A journal that fails outside an outage is discarded at this age. Its messages are recovered by lease expiry."""
 
 
+class StuckHandler(NamedTuple):
+    """Facts about an overdue handler that only its own process has: where it is, and its delivery."""
+
+    failure: Failure
+    delivery: Delivery
+
+
 def recover_crashed_drains() -> None:
     """Process and delete every abandoned journal. A journal that fails is logged and kept for the next drain."""
     for instance_id, directory in iter_abandoned(conf().journal_dir):
@@ -48,7 +57,7 @@ def recover_crashed_drains() -> None:
             log.warning("crashed_drain_recovered", instance_id=str(instance_id))
 
 
-def recover_journal(directory: Path) -> None:
+def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None = None) -> None:
     """Record the started messages of a journal and release the others.
 
     This can be repeated after an interruption: it only changes messages that are still held under their lease.
@@ -64,7 +73,7 @@ def recover_journal(directory: Path) -> None:
             continue
         started = [message_id for message_id, state in entry.states.items() if state is not State.IDLE]
         held = lease.get_messages(started)
-        _record_held(entry, held, state_counts, counter)
+        _record_held(entry, held, state_counts, counter, stuck or {})
         if lease.queue.source == OUTBOX:
             _record_late_publishes(entry, lost=set(started) - {row.message_id for row in held})
         lease.release(list(entry.states), entry.stream_ids)
@@ -72,7 +81,11 @@ def recover_journal(directory: Path) -> None:
 
 
 def _record_held(
-    entry: JournalEntry, held: list[ClaimedMessage], state_counts: Counter[State], counter: HandlerCounter
+    entry: JournalEntry,
+    held: list[ClaimedMessage],
+    state_counts: Counter[State],
+    counter: HandlerCounter,
+    stuck: Mapping[UUID, StuckHandler],
 ) -> None:
     """Record a result for each started message that is still held under its lease, unless it has one."""
     lease = entry.lease
@@ -85,7 +98,11 @@ def _record_held(
         delivery = Delivery(lease, row, handler, limits)
         # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
         if row.attempts - row.was_started == entry.attempts[row.message_id]:
-            counter.add(record.save([_get_result(delivery, entry.states[row.message_id], state_counts)]))
+            result = _get_result(delivery, entry.states[row.message_id], state_counts)
+            if result.timeout and (known := stuck.get(row.message_id)):
+                result.failure = known.failure
+                delivery.scopes, delivery.event_type = known.delivery.scopes, known.delivery.event_type
+            counter.add(record.save([result]))
 
 
 def _record_late_publishes(entry: JournalEntry, lost: set[UUID]) -> None:

@@ -27,6 +27,7 @@ from queues.core.outcomes import (
 )
 from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import OUTBOX
+from queues.drainer.sentry import Scopes
 from queues.masking.text import mentions_secret
 from queues.store.bodies import Body
 from queues.store.claims import ClaimedMessage, Lease
@@ -49,6 +50,9 @@ class Delivery:
         deadline: While user code is running, the `time.monotonic()` value by which it must return.
         may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
+        event_type: The type of a perspective's event, once its body has been read.
+        thread_id: The thread that called the handler.
+        scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
     """
 
     lease: Lease
@@ -62,6 +66,9 @@ class Delivery:
     may_have_secrets: bool = True
     runs_once: bool = False
     has_logged_error: bool = False
+    event_type: str | None = None
+    thread_id: int | None = None
+    scopes: Scopes | None = None
 
     def __post_init__(self) -> None:
         source, row, handler = self.lease.queue.source, self.row, self.handler

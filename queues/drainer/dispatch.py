@@ -111,7 +111,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
 
 
 def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:
-    event_type = body.message_type
+    event_type = delivery.event_type = body.message_type
     if event_type is None:
         return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
     projection = registry.projection(perspective)

@@ -1,10 +1,12 @@
 """Step 2 of the drain loop: execute the jobs of a lane on a worker thread."""
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext
 from contextvars import copy_context
+from functools import partial
 from uuid import UUID
 
 from django.db import transaction
@@ -13,7 +15,7 @@ from queues.conf import classifiers, conf
 from queues.core import calling, tuning
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
-from queues.drainer import counts, dispatch, record
+from queues.drainer import counts, dispatch, record, sentry
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result
@@ -48,10 +50,9 @@ class JobRunner:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
                     self.session.release_connection()
-                if self.job.claim.lane.is_atomic:
-                    self.run_atomic(delivery)
-                else:
-                    self.run_non_atomic(delivery)
+                run = self.run_atomic if self.job.claim.lane.is_atomic else self.run_non_atomic
+                # Like the handler, its on_commit() callbacks must leave nothing behind for the next message.
+                copy_context().run(sentry.isolate(partial(run, delivery), sentry.fork_scopes()))
             except LeaseLost:
                 log.warning("lease_lost", message_id=str(delivery.row.message_id))
                 self.journal.set_state(delivery.index, State.IDLE)
@@ -236,8 +237,9 @@ class JobRunner:
         context = copy_context()
         context.run(calling.deadline.set, deadline)
         context.run(counts.watch_logging, delivery)
+        delivery.thread_id, delivery.scopes = threading.get_ident(), sentry.fork_scopes()
         try:
-            returned = context.run(call)
+            returned = context.run(sentry.isolate(call, delivery.scopes))
         except Exception as error:
             delivery.check_for_secrets(body)
             if isinstance(error, TimeoutError) and time.monotonic() >= deadline:

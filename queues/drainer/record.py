@@ -18,6 +18,7 @@ from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
 from queues.db import fetch_value
+from queues.drainer import monitoring
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
 from queues.logs import get_logger
@@ -88,6 +89,7 @@ def save(results: list[Result]) -> list[Result]:
         return []
     try:
         with transaction.atomic():
+            reports = monitoring.prepare(results)
             write(results)
     except Exception as error:
         if connection.connection is None or is_connection_error(error):
@@ -105,6 +107,7 @@ def save(results: list[Result]) -> list[Result]:
             log.exception("dead_letter_move_failed", message_id=message_id)
             return save([replace(result, cause=None)])
         raise
+    monitoring.send(reports)
     return results
 
 

@@ -51,6 +51,10 @@ class Threads:
         coroutine = sync_to_async(function, thread_sensitive=False, executor=self._workers)()
         return asyncio.run_coroutine_threadsafe(coroutine, self._event_loop)
 
+    @property
+    def event_thread_id(self) -> int | None:
+        return self._event_thread.ident
+
     def is_event_loop_blocked(self) -> bool:
         """Return True if an async handler is making a blocking call. Waits for up to a second."""
         responded = threading.Event()

@@ -2,15 +2,20 @@
 
 import faulthandler
 import os
+import sys
 import time
 from collections.abc import Iterable
+from itertools import dropwhile
 from pathlib import Path
+from traceback import walk_stack
 from typing import NoReturn
 
+from deadletters.common.failures.failure import Failure, attribution
 from queues.conf import conf
-from queues.drainer import dispatch
+from queues.core.exceptions import TimeLimitExceeded
+from queues.drainer import dispatch, sentry
 from queues.drainer.crash_journal import State
-from queues.drainer.crash_recovery import recover_journal
+from queues.drainer.crash_recovery import StuckHandler, recover_journal
 from queues.drainer.delivery import Delivery
 from queues.drainer.lanes import Claim
 from queues.drainer.threads import get_threads
@@ -44,18 +49,31 @@ def exit_process(
     An attempt that started before `outage_at` may only have been waiting for the database, so it is refunded.
     """
     try:
-        log.error("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
+        log.warning("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
         faulthandler.dump_traceback(STDERR)
         # A blocking call in one async handler delays all of them. That is treated as a crash: each is retried alone.
-        if running_alone or not get_threads().is_event_loop_blocked():
+        is_loop_blocked = get_threads().is_event_loop_blocked()
+        stuck = {}
+        if running_alone or not is_loop_blocked:
             for claim, delivery in overdue:
+                thread_id = get_threads().event_thread_id if is_loop_blocked else delivery.thread_id
+                stuck[delivery.row.message_id] = StuckHandler(_describe_stack(delivery, thread_id), delivery)
                 met_outage = outage_at >= (delivery.started_at or 0)
                 claim.journal.set_state(delivery.index, State.UNRECORDED if met_outage else State.TIMED_OUT)
         # The next drain on this host would do the same, but a container may be restarted without its files.
-        recover_journal(journal_directory)
+        recover_journal(journal_directory, stuck)
         heartbeat.report_exit()
     finally:
+        sentry.flush()
         os._exit(os.EX_TEMPFAIL)
+
+
+def _describe_stack(delivery: Delivery, thread_id: int | None) -> Failure:
+    """Return the failure of an overdue handler, with a traceback that ends at the line that its thread is running."""
+    frame = sys._current_frames().get(thread_id or 0)
+    stack = list(walk_stack(frame))[::-1] if frame else []
+    callers = list(dropwhile(lambda entry: entry[0].f_code.co_name != "call_handler", stack)) or stack
+    return attribution(TimeLimitExceeded(dispatch.get_time_limit(delivery.handler)), callers=callers)
 
 
 def arm_backstop(claims: Iterable[Claim]) -> None:

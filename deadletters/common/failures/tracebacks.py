@@ -20,6 +20,7 @@ from deadletters.common.introspect import as_plain_str, class_name, qualified_na
 from deadletters.common.text import excerpt, safe_str, truncation_marker
 
 HEADER = "Traceback (most recent call last):"
+CAUSE_SEPARATOR = "\n\nCaused by:\n"
 MAX_NOTES = 20
 """The maximum number of notes (PEP 678) per exception."""
 MAX_WRAPPERS = 100
@@ -79,7 +80,7 @@ def format_chain(
         parts.append(f"{HEADER}\n{stack}{summary}" if stack else summary)
     if len(chain) > max_exceptions:
         parts.append(truncation_marker(len(chain), "exceptions in all"))
-    return "\n\nCaused by:\n".join(parts)
+    return CAUSE_SEPARATOR.join(parts)
 
 
 def _get_notes(exc: BaseException) -> list[str]:

@@ -39,6 +39,20 @@ def test_exception_is_passed_on_as_masked_text(method):
     assert "RuntimeError: not sent" in event["exception"]
 
 
+def test_events_reach_logging_if_structlog_is_not_configured(monkeypatch, caplog):
+    monkeypatch.setattr(structlog, "is_configured", lambda: False)
+    try:
+        raise ConnectionError(URL)
+    except ConnectionError:
+        get_logger("test").exception("refused", queue="orders")
+
+    (record,) = caplog.records
+    assert (record.name, record.levelname) == ("test", "ERROR")
+    assert not record.exc_info
+    assert record.getMessage().startswith("refused queue='orders'\nTraceback")
+    assert SECRET not in record.getMessage()
+
+
 def test_stand_alone_product_masks_the_records_of_other_libraries():
     options = dict(settings.LOGGING["formatters"]["structlog"])
     formatter: structlog.stdlib.ProcessorFormatter = options.pop("()")(**options)

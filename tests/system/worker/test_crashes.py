@@ -1,5 +1,6 @@
 """The foreground drainer with handlers that crash or hang, with signals, and with a failing database."""
 
+import json
 import os
 import re
 import shutil
@@ -12,7 +13,7 @@ from django.db import connection
 
 from deadletters.models import DeadLetter
 from queues import NewMessage, send, send_many
-from queues.core.outcomes import Cause
+from queues.core.outcomes import OUTAGE_REASONS, Cause
 from queues.models import DeliveryLogEntry, InboxMessage, ServiceInstance
 from tests.support.workers import eventually, expire_leases
 
@@ -102,6 +103,43 @@ def test_interrupted_non_atomic_handler_with_one_attempt_is_not_repeated(shop, i
 
     assert (shop.drainer().wait(), shop.starts("test.GateNonAtomic")) == (0, ["started", "waiting"])
     assert DeadLetter.objects.get(source_id=started.message_id).get_warnings()
+
+
+DRAIN_WITH_SENTRY = """
+import json, os, pathlib, django, sentry_sdk
+from django.core.management import call_command
+
+class Buffer(sentry_sdk.Transport):
+    events = []
+
+    def capture_envelope(self, envelope):
+        self.events.extend(filter(None, [envelope.get_event()]))
+
+    def flush(self, timeout, callback=None):
+        pathlib.Path(os.environ["TEST_DIR"], "events").write_text(json.dumps(self.events))
+
+django.setup()
+sentry_sdk.init("http://key@127.0.0.1/1", transport=Buffer)
+call_command("queues", "drain", "inbox", "--until-empty")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("message_type", "function"), [("test.Hang", "hang"), ("test.BlockEventLoop", "block_event_loop")]
+)
+def test_stuck_handler_is_reported_with_the_line_where_it_hung(shop, message_type, function):
+    send(message_type, "stuck")
+
+    assert shop.start("-c", DRAIN_WITH_SENTRY).wait() == os.EX_TEMPFAIL, shop.log()
+
+    letter = DeadLetter.objects.get()
+    assert f"in {function}\n    time.sleep(3600)" in letter.error_text
+    assert letter.failure_reason not in OUTAGE_REASONS
+    (event,) = json.loads((shop.directory / "events").read_text())
+    (exception,) = event["exception"]["values"]
+    assert exception["type"] == "TimeLimitExceeded"
+    assert exception["stacktrace"]["frames"][-1]["function"] == function
 
 
 @pytest.mark.slow

@@ -147,7 +147,7 @@ def test_dead_letter_keeps_the_classified_reason(inbox):
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError, ConnectionResetError, ConnectionRefusedError])
-def test_time_limit_is_not_an_outage(error):
+def test_time_limit_is_not_an_outage(error, handlers):
     @handles("test.Slow", time_limit=0.01, max_attempts=1)
     async def wait(message):
         try:

@@ -1,0 +1,111 @@
+"""Tell the project's log about each failed attempt, and its Sentry about each dead letter.
+
+A report is prepared before its result is written, because the message is needed to recognise its secrets, and is sent
+after the commit. Neither step can change the result.
+"""
+
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+
+from django.db import transaction
+
+from deadletters.common.failures.failure import Failure
+from queues.conf import dead_letter_store
+from queues.core.outcomes import OutcomeKind, attempts_used
+from queues.core.sources import OUTBOX
+from queues.drainer import sentry
+from queues.drainer.database import is_connection_error
+from queues.drainer.delivery import WORKER_LOST_MESSAGE, Result
+from queues.logs import MAX_VALUE_LENGTH, own_logging
+from queues.masking.text import mask_and_truncate, mask_text
+
+logger = logging.getLogger("queues.failures")
+
+_FAILED = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCONFIRMED, OutcomeKind.WORKER_LOST)
+
+
+@dataclass(frozen=True)
+class Report:
+    """A failed attempt and its masked error. Only the last attempt of a message has a trace."""
+
+    result: Result
+    failure: Failure
+
+
+def prepare(results: Iterable[Result]) -> list[Report]:
+    """Return a report for each result that uses an attempt or makes a dead letter."""
+    return [Report(result, _mask_failure(result)) for result in results if _is_failure(result)]
+
+
+def _is_failure(result: Result) -> bool:
+    if result.kind not in _FAILED:
+        return False
+    if result.cause and dead_letter_store():
+        return True
+    was_attempted = result.attempts != result.delivery.row.attempts or result.kind is OutcomeKind.WORKER_LOST
+    return was_attempted and not result.suspect  # A suspect's attempt counts only if it fails again.
+
+
+def _mask_failure(result: Result) -> Failure:
+    delivery = result.delivery
+    default = WORKER_LOST_MESSAGE if result.kind is OutcomeKind.WORKER_LOST else "No error was recorded."
+    failure = result.failure or Failure(message=default)
+    texts = [failure.message, failure.trace if result.cause else ""]
+    try:
+        if result.failure and delivery.may_have_secrets and (store := dead_letter_store()):
+            errors = [(delivery.row.message_id, text) for text in texts]
+            with transaction.atomic():
+                texts = store.hide_secrets(delivery.lease.queue.source, errors)
+        message, trace = texts
+        return Failure(message=mask_and_truncate(message, MAX_VALUE_LENGTH), trace=mask_text(trace))
+    except Exception as error:
+        if is_connection_error(error):
+            raise
+        return Failure(message="The error could not be masked.")
+
+
+def send(reports: Iterable[Report]) -> None:
+    """Send the reports of results that have been committed."""
+    for report in reports:
+        scopes = sentry.fork_scopes(report.result.delivery.scopes)
+        with own_logging():
+            sentry.isolate(partial(_send, report.result, report.failure, scopes), scopes)()
+
+
+def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> None:
+    row, fields = result.delivery.row, _get_fields(result)
+    title = fields["message_type"]
+    if "destination" in fields:
+        title += f" to {fields['destination']}"
+    elif "perspective" in fields:
+        title += f" in {fields['perspective']}"
+    attempt = attempts_used(result.attempts, row.delays, result.delivery.releases)
+    extra = {**fields, "attempt": attempt}
+
+    if result.cause is None:
+        template = "%s failed attempt %d (message %s): %s"
+        logger.warning(template, title, attempt, fields["message_id"], failure.message, extra=extra)
+        return
+    if scopes:
+        sentry.drop_log_events(scopes)
+    with own_logging():  # Sentry gets its event even if a log handler fails.
+        template = "%s failed for good (message %s, %s): %s"
+        logger.error(template, title, fields["message_id"], fields["cause"], failure.text, extra=extra)
+    if scopes:
+        sentry.capture(failure, scopes, title=title, tags={f"queues.{name}": value for name, value in fields.items()})
+
+
+def _get_fields(result: Result) -> dict[str, str]:
+    """Return the facts that become attributes of the log record and tags of the event."""
+    delivery, row, queue = result.delivery, result.delivery.row, result.delivery.lease.queue
+    fields = {
+        "source": queue.source,
+        "message_id": row.message_id,
+        "message_type": delivery.event_type or row.message_type,
+        "perspective": queue.perspective,
+        "destination": row.lane if queue.source == OUTBOX else None,
+        "cause": result.cause,
+    }
+    return {name: mask_text(str(value)) for name, value in fields.items() if value is not None}

@@ -1,0 +1,117 @@
+"""Give each message its own Sentry scopes, and send the event for a dead letter.
+
+The event is built from the masked text of the error. Given the exception itself, the SDK would add its local variables.
+Nothing here imports `sentry_sdk`, or has an effect unless the project has initialised version 2 or later.
+"""
+
+import re
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing
+from typing import Any, NamedTuple
+
+from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.frames import is_application_file
+from deadletters.common.failures.tracebacks import CAUSE_SEPARATOR, HEADER
+from queues.logs import own_logging
+
+FLUSH_SECONDS = 2
+_FRAME = re.compile(r'  File "(?P<file>[^"]+)", line (?P<line>\d{1,9}), in (?P<function>.+)')
+_SUMMARY = re.compile(r"(?P<type>[\w.<>]+)(?: (?P<code>\[[^\]]*\]))?(?:: (?P<text>.*))?", re.DOTALL)
+
+
+class Scopes(NamedTuple):
+    """The two scopes in which the SDK keeps tags, the user and breadcrumbs."""
+
+    isolation: Any
+    current: Any
+
+
+def _get_sdk() -> Any:
+    sdk = sys.modules.get("sentry_sdk")
+    return sdk if hasattr(sdk, "isolation_scope") and sdk and sdk.get_client().is_active() else None
+
+
+def fork_scopes(parent: Scopes | None = None) -> Scopes | None:
+    """Copy the given scopes or the active ones, without their breadcrumbs. Return None if Sentry is not in use."""
+    try:
+        if (sdk := _get_sdk()) is None:
+            return None
+        parent = parent or Scopes(sdk.Scope.get_isolation_scope(), sdk.Scope.get_current_scope())
+        scopes = Scopes(parent.isolation.fork(), parent.current.fork())
+        scopes.isolation.clear_breadcrumbs()
+    except Exception:  # A failing monitor must not fail the message.
+        return None
+    return scopes
+
+
+def isolate(function: Callable[[], object], scopes: Scopes | None) -> Callable[[], object]:
+    """Return a function that runs in `scopes`. Scopes are mutable, so a copy of the context variables shares them."""
+    if scopes is None:
+        return function
+
+    def call_in_scopes() -> object:
+        module = sys.modules["sentry_sdk.scope"]
+        # The SDK's context managers must not see the error: they assign `__traceback__`, which a frozen one refuses.
+        with closing(ExitStack()) as stack:
+            stack.enter_context(module.use_isolation_scope(scopes.isolation))
+            stack.enter_context(module.use_scope(scopes.current))
+            return function()
+
+    return call_in_scopes
+
+
+def drop_log_events(scopes: Scopes) -> None:
+    """Keep the SDK's logging integration from turning log records into events in these scopes."""
+    scopes.current.add_event_processor(lambda event, hint: None if "log_record" in hint else event)
+
+
+def capture(failure: Failure, scopes: Scopes, *, title: str, tags: Mapping[str, str]) -> None:
+    """Send one event for a masked failure, with the tags and the user of `scopes`, which must be active."""
+
+    def finish_event(event: dict[str, Any], hint: dict[str, Any]) -> dict[str, Any]:
+        # The handler or an integration may have put the payload in any of these.
+        for key in ("breadcrumbs", "extra", "request"):
+            event.pop(key, None)
+        hint["attachments"] = []
+        event["contexts"] = {
+            key: value for key, value in event.get("contexts", {}).items() if key in ("trace", "runtime")
+        }
+        event["tags"] = {**event.get("tags", {}), **tags}
+        event["tags"].pop("celery_task_id", None)  # It names the drain that started this thread.
+        event.setdefault("fingerprint", ["{{ default }}", title])
+        return {**event, "level": "error", "transaction": title}
+
+    # The trace starts with the outermost exception, and Sentry's list ends with it.
+    exceptions = [_parse_exception(text) for text in failure.trace.split(CAUSE_SEPARATOR)]
+    exceptions[0] |= _parse_summary(failure.message)
+    scopes.current.add_event_processor(finish_event)
+    _get_sdk().capture_event({"exception": {"values": exceptions[::-1]}})
+
+
+def _parse_exception(text: str) -> dict[str, Any]:
+    """Convert one exception of a stored trace to the format of Sentry's exception interface."""
+    lines = text.removeprefix(f"{HEADER}\n").split("\n")
+    frames: list[dict[str, Any]] = []
+    while lines and lines[0].startswith("  "):
+        line = lines.pop(0)
+        if match := _FRAME.fullmatch(line):
+            file = match["file"]
+            position = {"filename": file, "lineno": int(match["line"]), "function": match["function"]}
+            frames.append({**position, "in_app": is_application_file(file)})
+        elif frames and line.startswith("    "):
+            frames[-1].setdefault("context_line", line)
+    return _parse_summary("\n".join(lines)) | ({"stacktrace": {"frames": frames}} if frames else {})
+
+
+def _parse_summary(summary: str) -> dict[str, Any]:
+    if match := _SUMMARY.fullmatch(summary):
+        return {"type": match["type"], "value": " ".join(filter(None, [match["code"], match["text"]]))}
+    return {"type": "DeadLetter", "value": summary}  # There was no exception, as when a worker is lost.
+
+
+def flush() -> None:
+    """Send the queued events, which `os._exit` would discard."""
+    with own_logging():
+        if sdk := _get_sdk():
+            sdk.flush(timeout=FLUSH_SECONDS)
