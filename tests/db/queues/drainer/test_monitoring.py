@@ -42,7 +42,7 @@ def events():
     sentry_sdk.init("http://key@127.0.0.1/1", transport=Capture, **options)
     yield sent
     sentry_sdk.get_client().close()
-    sentry_sdk.get_global_scope().set_client(None)
+    sentry_sdk.Scope.get_global_scope().set_client(None)
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def test_reports_have_no_secret_payload_or_locals(work, get_records, events, cap
         sentry_sdk.set_extra("payload", call.payload)
         sentry_sdk.set_context("order", call.payload)
         sentry_sdk.add_breadcrumb(message=str(call.payload))
-        sentry_sdk.get_isolation_scope().add_event_processor(lambda event, _: {**event, "extra": call.payload})
+        sentry_sdk.Scope.get_isolation_scope().add_event_processor(lambda event, _: {**event, "extra": call.payload})
         raise RuntimeError(f"rejected {call.payload['password']}") from ValueError(call.payload["password"])
 
     work.side_effect = log_in
@@ -170,7 +170,7 @@ def test_monitoring_context_does_not_reach_the_next_message(kind, events):
     def tell_monitors(name):
         sentry_sdk.set_tag(name, "yes")
         sentry_sdk.set_user({"id": name})
-        sentry_sdk.get_current_scope().set_context(name, {"seen": True})
+        sentry_sdk.Scope.get_current_scope().set_context(name, {"seen": True})
         sentry_sdk.add_breadcrumb(message=name)
         structlog.contextvars.bind_contextvars(**{name: True})
         context.attach(baggage.set_baggage(name, "yes"))
