@@ -167,3 +167,12 @@ def _load_rows(dumps: Mapping[str, str]) -> None:
         for table, rows in dumps.items():
             cursor.execute(_LOAD_SQL.format(table), [rows])
     ContentType.objects.clear_cache()
+
+
+@pytest.fixture
+def automatic_default(db: None) -> None:
+    """Edit the last default policy, so that it recovers any error of the built-in queues once, after an hour."""
+    from deadletters.models import RecoveryPolicy
+
+    policy = RecoveryPolicy.objects.filter(name="any other reason")
+    policy.update(mode="recover", max_recoveries=1, first_delay_seconds=3600)

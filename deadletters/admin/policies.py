@@ -24,6 +24,7 @@ from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
 from deadletters.recovery.policies import services as policies
 from deadletters.recovery.policies.forms import FIELDS, STALE_MESSAGE, PolicyForm, describe_reason
 from deadletters.recovery.policies.preview import describe_deletion, format_error
+from deadletters.recovery.queries.build_retries import get_deploy_retries
 from deadletters.triage.queues import pauses as pause_services
 from queues.admin.base import MAX_LINE
 from queues.masking.text import mask_and_truncate
@@ -41,7 +42,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     sortable_by = ()  # The order is the rule.
     list_display = (
         *("name", "source_name", "message_type", "error", "cause", "reason"),
-        *("mode", "max_recoveries", "first_delay_seconds", "is_default"),
+        *("mode", "max_recoveries", "first_delay_seconds", "deploy_retry", "is_default"),
     )
 
     @admin.display(description="source")
@@ -55,6 +56,10 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     @admin.display(description="failure reason")
     def reason(self, policy: RecoveryPolicy) -> str | None:
         return None if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason)
+
+    @admin.display(description="after a deploy")
+    def deploy_retry(self, policy: RecoveryPolicy) -> str:
+        return str(get_deploy_retries([policy])[0].label)
 
     def get_sources(self, obj: RecoveryPolicy) -> list[str] | None:
         return [obj.source] if obj.source else None

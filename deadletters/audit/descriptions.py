@@ -171,6 +171,7 @@ _FIELD_LABELS = {
     "type": gettext_lazy("type"),
     "mode": gettext_lazy("mode"),
     "max_recoveries": gettext_lazy("limit"),
+    "retries_after_deploy": gettext_lazy("retry after a deploy"),
     "first_delay_seconds": gettext_lazy("first delay (seconds)"),
     "above": gettext_lazy("above"),
     "below": gettext_lazy("below"),

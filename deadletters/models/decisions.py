@@ -55,11 +55,6 @@ class Decision(StrEnum):
     IN_RUN = "in_run", _AUTOMATIC, _("A run is recovering its letters in turn.")
     AWAITS_BUILD = ("awaits_build", _AUTOMATIC, _("Automatic recovery waits until all workers run the chosen build."))
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
-    AWAITS_HANDLER = (
-        "awaits_handler",
-        _AUTOMATIC,
-        _("No worker knew this task, so recovery starts when you deploy one that does."),
-    )
 
     # Open, and set aside.
     MUTED = (
@@ -71,6 +66,11 @@ class Decision(StrEnum):
 
     # Open, and left to a person.
     MANUAL = ("manual", _PERSON, _("No policy recovers this failure, so fix the cause and recover, or give up."))
+    AWAITS_HANDLER = (
+        "awaits_handler",
+        _PERSON,
+        _("No worker knew this task, so check its name, or deploy a worker that has it, which starts the recovery."),
+    )
     IN_FLIGHT = ("in_flight", _PERSON, _("The task may still run elsewhere, so policies and runs wait for its result."))
     HAS_WARNINGS = ("has_warnings", _PERSON, _("No policy may ignore a warning, so read it, then recover or give up."))
     SCHEDULE_DISABLED = (

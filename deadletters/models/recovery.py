@@ -29,6 +29,14 @@ class PolicyMode(models.TextChoices):
     REPEAT = "repeat", gettext_lazy("Also recover tasks that may have done their work")
 
 
+class DeployRetry(models.TextChoices):
+    """Whether a deploy sends a letter, or the letters of a policy."""
+
+    OFF = "off", gettext_lazy("No retry after a deploy")
+    ON = "on", gettext_lazy("One retry after each deploy")
+    NO_BUILD = "no_build", gettext_lazy("No retry after a deploy, because no build is named")
+
+
 class RecoveryPolicy(models.Model):
     """An entry in the list of policies. The first that matches a letter decides; see `policies.sql`.
 
@@ -40,6 +48,8 @@ class RecoveryPolicy(models.Model):
         is_default: The policy came with the database. Its mode, limit and delay may have been edited.
         max_recoveries: The limit: how often the policy sends a letter at most.
         first_delay_seconds: The time from a failure or its import to the first send. Later delays double.
+        retries_after_deploy: In any mode, and outside the limit, a letter is sent once on each build on which it has
+            not failed. This covers Celery only if `source` names it, and only ordinary failures unless `cause` is set.
     """
 
     SELECTORS = ("source", "message_type", "error_class", "error_code", "cause", "failure_reason")
@@ -64,6 +74,7 @@ class RecoveryPolicy(models.Model):
     first_delay_seconds = models.PositiveIntegerField(
         default=DEFAULT_FIRST_DELAY_SECONDS, db_default=DEFAULT_FIRST_DELAY_SECONDS
     )
+    retries_after_deploy = models.BooleanField("retry after a deploy", default=False, db_default=False)
 
     class Meta:
         db_table = "deadletters_recovery_policies"
@@ -96,6 +107,10 @@ class RecoveryPolicy(models.Model):
     @property
     def is_automatic(self) -> bool:
         return self.mode != PolicyMode.MANUAL
+
+    @property
+    def can_send(self) -> bool:
+        return self.is_automatic or self.retries_after_deploy
 
     @property
     def names_one_task(self) -> bool:
@@ -142,7 +157,7 @@ class RunKind(models.TextChoices):
 
     MANUAL = "manual", gettext_lazy("Manual")
     SCHEDULE = "schedule", gettext_lazy("Automatic")
-    BUILD_RETRY = "build_retry", gettext_lazy("After a new build")
+    BUILD_RETRY = "build_retry", gettext_lazy("After a deploy")
 
 
 class RunState(models.TextChoices):
@@ -263,11 +278,11 @@ class RecoveryRun(models.Model):
                 name="deadletters_recovery_runs_json_objects",
                 condition=_is_object("scope") & _is_object("plan"),
             ),
-            # A group is retried once per build of a source, even if several workers report that build.
+            # Concurrent checks start only one run for a group and a build of a source.
             models.UniqueConstraint(
                 name="deadletters_recovery_runs_one_build_retry",
                 fields=["group_id", "generation", "generation_source"],
-                condition=Q(kind=RunKind.BUILD_RETRY),
+                condition=Q(kind=RunKind.BUILD_RETRY, finished_at=None),
             ),
         ]
         indexes = [
@@ -485,11 +500,10 @@ class Generation(models.Model):
     `deployed_at` is when all live workers first reported this build or a later one. For a source without workers, it is
     when a failure first named the build. Whatever waits for a build waits for this.
 
-    A new build retries open letters in case it fixes them. If there was nothing to retry, `retries_ended_at` is set
-    without `retries_started_at`.
+    `next_scan_at` postpones the next search for letters to retry on the build, if the last one was slow.
 
     `source` is "" for a build of this project's queue workers. Otherwise the workers or the failures of that source
-    have named the build, `service` has the same value, and only groups that are marked as fixed in it are retried.
+    have named the build, and `service` has the same value.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -501,8 +515,7 @@ class Generation(models.Model):
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
     deployed_at = models.DateTimeField(null=True)
-    retries_started_at = models.DateTimeField(null=True)
-    retries_ended_at = models.DateTimeField(null=True)
+    next_scan_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "deadletters_generations"

@@ -1,17 +1,16 @@
-"""Register deployed builds and retry dead letters on new ones.
+"""Register deployed builds and retry dead letters on them.
 
 A build is *deployed* when all live workers report it. Until then old workers can still dead-letter messages, and a
 deployment cannot be told from builds that are named after their pods. This module records that moment in
 `Generation.deployed_at`, and everything that waits for a build reads it.
 
-A new build may have fixed an error, so each eligible group gets one *build retry* on it, with a canary. A restart or
-a rollback is not a new build, and neither is a build without a name. `build_retries.sql` defines which letters are
-eligible.
-
-Other sources have builds of their own, which retry only the groups that are marked as fixed in them.
+Any other build may be free of an error, including an older one. So each check gives the groups that have eligible
+letters a *build retry* on the deployed build, with a canary. `build_retries.sql` defines which letters are eligible.
+A build without a name retries nothing.
 """
 
 import json
+import time
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
@@ -31,7 +30,7 @@ from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
+from deadletters.models import FailureGroup, Generation, RecoveryPolicy, RecoveryRun, RunKind, SourceToken, SourceWorker
 from deadletters.models.sources import IS_LIVE_SQL, WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
@@ -50,6 +49,9 @@ GROUPS_PER_TRANSACTION = 200
 STAGGER_SECONDS = 5.0
 """Interval between the starts of a build's retries."""
 MAX_STAGGER_SECONDS = 3600.0
+SLOW_SCAN_SECONDS = 2.0
+SLOW_SCAN_PAUSE = 20
+"""A slower search for letters to retry is followed by a pause of this many times its duration."""
 MAX_NAME_LENGTH = 200
 MAX_SOURCE_BUILDS = 50
 """How many builds of one source a check registers. New builds come first, and the others take turns."""
@@ -82,14 +84,13 @@ def check() -> int:
         return 0
 
     named = current.filter(deployed_at__isnull=False).exclude(build=UNVERSIONED)
-    pending = named.filter(source="", retries_ended_at=None).order_by("first_seen_at", "pk")
-    started = sum(_retry_on_build(generation.pk) for generation in pending)
-    # A group can be marked as fixed in a build that has already been retried.
+    started = 0
     for source, name in named.order_by("source", "build").values_list("source", "build").distinct():
         with transaction.atomic():
             started += _start_build_retries(
                 build_retries.build_retry_fixed_groups(name, source, GROUPS_PER_TRANSACTION), name, source
             )
+        started += _retry_by_policy(name, source)
     if missing_handlers.start_recovery():
         started += 1
     return started
@@ -142,7 +143,7 @@ def _get_unsettled_sources() -> set[str]:
 
 
 def _release_refused(unsettled: Collection[str]) -> None:
-    """Release the letters that needed a build. A group has one retry on that build, so this must come first."""
+    """Release the letters that needed a build. A fixed group has one retry on that build, so this must come first."""
     try:
         for _ in range(MAX_RELEASE_BATCHES):
             if not refusals.release_deployed(except_sources=unsettled):
@@ -208,30 +209,32 @@ def _unmute_groups() -> None:
         apply.enqueue_group_update(group_id)
 
 
-def _retry_on_build(generation_id: int) -> int:
-    """Start a build's retries, unless another process is doing so. Return the number started."""
-    queryset = Generation.objects.filter(pk=generation_id, retries_ended_at=None)
-    started = 0
+def _retry_by_policy(build: str, source: str) -> int:
+    """Start the retries that policies ask for on a deployed build, and return their number."""
+    generations = Generation.objects.filter(build=build, source=source)
+    policies = RecoveryPolicy.objects.filter(retries_after_deploy=True, **({"source": source} if source else {}))
+    if not policies.exists() or generations.filter(next_scan_at__gt=Now()).exists():
+        return 0
+    started, began_at = 0, time.monotonic()
     cursor: UUID | None = None
     while True:
         with transaction.atomic():
-            generation = queryset.select_for_update(skip_locked=True).first()
-            if generation is None:
-                return started
-            group_ids, cursor = build_retries.build_retry_groups(generation.build, cursor, GROUPS_PER_TRANSACTION)
-            started += _start_build_retries(group_ids, generation.build)
-            if group_ids:
-                queryset.filter(retries_started_at=None).update(retries_started_at=Now())
-            if cursor is None:
-                queryset.update(retries_ended_at=Now())
-                log.info("build_retries_started", service=generation.service, build=generation.build)
-                return started
+            group_ids, cursor = build_retries.build_retry_groups(build, cursor, GROUPS_PER_TRANSACTION, source)
+            started += _start_build_retries(group_ids, build, source)
+        if cursor is None:
+            break
+    if (seconds := time.monotonic() - began_at) > SLOW_SCAN_SECONDS:
+        generations.update(next_scan_at=Now() + timedelta(seconds=seconds * SLOW_SCAN_PAUSE))
+    if started:
+        log.info("build_retries_started", source=source, build=build, runs=started)
+    return started
 
 
-def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str = "") -> int:
+def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str) -> int:
     if not group_ids:
         return 0
-    existing = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, generation_source=source).count()
+    runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, generation_source=source)
+    existing = runs.filter(finished_at=None).count()
     now = database_now()
     started = 0
     for group_id in group_ids:

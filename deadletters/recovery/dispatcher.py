@@ -22,7 +22,7 @@ from deadletters.lifecycle.policies.apply import try_share_policies
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.lifecycle.transitions import cancel_recoveries
-from deadletters.models import RecoveryRun, RunState
+from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
 from deadletters.recovery import duplicates, gate, patching, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
@@ -156,11 +156,17 @@ def _get_plan(run: RecoveryRun) -> Plan | None:
 def _start(run: RecoveryRun, plan: Plan) -> None:
     if plan.duplicates == Duplicates.NEWEST:
         duplicates.skip_older(run, plan)
+    elif run.kind == RunKind.BUILD_RETRY and not _is_fix(run):
+        duplicates.skip_older_periodic(run)
     if plan.wait_seconds:
         gate.start(run, plan)
     else:
         store.mark_canaries(run.pk, plan.canary)
     store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
+
+
+def _is_fix(run: RecoveryRun) -> bool:
+    return FailureGroup.objects.filter(pk=run.group_id, state="fixed", fixed_in_generation=run.generation).exists()
 
 
 def _may_automate(run: RecoveryRun) -> bool:
@@ -195,7 +201,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     counts = cache[run.pk] = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
     # This follows the count, so that the run cannot end with a success whose duplicates are still open.
-    if (plan.duplicates == Duplicates.NEWEST or run.is_by_policy) and (closed := duplicates.close_older(run)) != 0:
+    if (plan.duplicates == Duplicates.NEWEST or run.is_automatic) and (closed := duplicates.close_older(run)) != 0:
         return bool(closed)
 
     if run.has_gate:

@@ -12,7 +12,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.contents.payloads.letters import PARAMETERS
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
@@ -92,7 +92,7 @@ def skip_older(run: RecoveryRun, plan: Plan) -> None:
 
 
 def skip_older_periodic(run: RecoveryRun) -> None:
-    """Leave only the newest of the identical calls that beat has sent waiting in a policy's run."""
+    """Leave only the newest of the identical calls that beat has sent waiting in an automatic run."""
     execute(_SKIP_OLDER_PERIODIC_SQL, [run.pk])
 
 
@@ -123,6 +123,8 @@ def close_older(run: RecoveryRun) -> int | None:
     closed: defaultdict[UUID, list[UUID]] = defaultdict(list)
     entries = []
     params = {"items": list(set(item_ids) - different), "include_held": False, "confirmed_at": run.confirmed_at}
+    if run.kind == RunKind.BUILD_RETRY:  # Its letters had no hold but that of their limit when it selected them.
+        params |= {"include_held": True, "confirmed_at": run.created_at}
     for letter_id, reason in fetch_all(_DECIDE_SQL, params):
         if reason == ItemReason.DUPLICATE_CLOSED:
             newest_id = newest_ids[letter_id]

@@ -89,7 +89,7 @@ def start_automatic(
     starts_at: datetime | None = None,
     reason: str = "",
 ) -> UUID | None:
-    """Create a run that needs no confirmation. Return its id, or None if the group has a retry on this build."""
+    """Create a run that needs no confirmation. Return its id, or None if the group is being retried on this build."""
     try:
         with transaction.atomic():
             run = _create_run(

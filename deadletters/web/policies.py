@@ -24,6 +24,7 @@ from deadletters.recovery.policies import activity, known, order, services
 from deadletters.recovery.policies.forms import STALE_MESSAGE, PolicyForm, describe_reason
 from deadletters.recovery.policies.preview import describe_deletion, format_error
 from deadletters.recovery.progress import format_duration
+from deadletters.recovery.queries.build_retries import get_deploy_retries
 from deadletters.triage.groups.queries.examples import find_example
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import report_cancellation
@@ -66,12 +67,13 @@ def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str,
             "error": format_error(policy.error_class, policy.error_code),
             "reason": "" if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason),
             "delay": format_duration(policy.first_delay_seconds),
+            "deploy_retry": deploy_retry,
             "hidden_by": hidden.get(policy.pk),
             "activity": done.get(policy.pk),
             "can_change": may_change.covers([policy.source] if policy.source else None),
             "can_delete": may_delete.covers([policy.source] if policy.source else None),
         }
-        for policy in policies
+        for policy, deploy_retry in zip(policies, get_deploy_retries(policies), strict=True)
     ]
 
 

@@ -38,6 +38,7 @@ _BUDGETS = (
     "deadletters.triage.queues.subscriptions.LOCK_TIMEOUT_SECONDS",
     "deadletters.contents.payloads.secrets.PAGE_SECONDS",
     "deadletters.lifecycle.policies.simulate.SIMULATE_SECONDS",
+    "deadletters.recovery.builds.SLOW_SCAN_SECONDS",
     "deadletters.recovery.duplicates.LOCK_TIMEOUT_SECONDS",
     "deadletters.recovery.missing_handlers.QUERY_TIMEOUT_SECONDS",
     "deadletters.recovery.patching.DRY_RUN_SECONDS",

@@ -29,8 +29,10 @@ def describe_class(rule: WarningRule) -> str:
 
 
 def describe_policy(policy: RecoveryPolicy) -> list[object]:
-    delay = f"{policy.first_delay_seconds // 60} min" if policy.max_recoveries else "None"
-    return [policy.get_failure_reason_display() or "any", policy.max_recoveries, delay]
+    reason = policy.get_failure_reason_display() or "any other"
+    if not policy.is_automatic:
+        return [reason, "Needs a person", "None"]
+    return [reason, policy.max_recoveries, f"{policy.first_delay_seconds // 60} min"]
 
 
 def render_tables() -> list[str]:
@@ -40,13 +42,12 @@ def render_tables() -> list[str]:
     )
     waits = ((f"`{each}`", each.general_sentence) for each in Decision if each.kind is DecisionKind.NEEDS_PERSON)
     warnings = ((f"`{code}`", describe_class(rule), rule.meaning) for code, rule in WARNING_RULES.items())
-    policies = (RecoveryPolicy(**values) for values in DEFAULT_POLICIES)
-    automatic_policies = (describe_policy(policy) for policy in policies if policy.is_automatic)
+    policies = (describe_policy(RecoveryPolicy(**values)) for values in DEFAULT_POLICIES)
     return [
         render_table(["Event", "From", "To", "When"], transitions),
         render_table(["Code", "Meaning"], waits),
         render_table(["Warning", "Class", "Meaning"], warnings),
-        render_table(["Reason", "Limit", "First delay"], automatic_policies),
+        render_table(["Reason", "Limit", "First delay"], policies),
     ]
 
 

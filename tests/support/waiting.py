@@ -57,6 +57,11 @@ def create_policy(**fields: Any) -> RecoveryPolicy:
     return RecoveryPolicy.objects.create(**({"name": "outages", "source": INBOX, "message_type": "test.*"} | fields))
 
 
+def automate_imports(**fields: Any) -> RecoveryPolicy:
+    """Create an automatic policy for the ordinary failures of every connector."""
+    return RecoveryPolicy.objects.create(name="imported", cause="imported", position=1_000, **fields)
+
+
 def run_schedule(after: timedelta = timedelta()) -> None:
     """Let some time pass, run the recovery schedule once, and settle."""
     if after:

@@ -12,6 +12,7 @@ from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy, RecoveryStatus
 from deadletters.models.groups import UNTIL_UNMUTED
+from deadletters.models.recovery import DeployRetry
 from queues.db import Row, fetch_all, uuid_array
 from queues.store.controls import database_now
 
@@ -28,6 +29,7 @@ class LetterDecision(NamedTuple):
         policy_id: The policy that applies, even if it is manual, or None.
         max_recoveries: The letter's limit, or None if automation does not send it. `sends_left` is what remains.
         is_out_of_time: The letter has been due for a day, or will have been after the longest delay.
+        deploy_retry: Whether another build sends the letter, whatever its limit.
     """
 
     letter_id: UUID
@@ -41,6 +43,7 @@ class LetterDecision(NamedTuple):
     max_recoveries: int | None
     sends_left: int | None
     is_out_of_time: bool = False
+    deploy_retry: DeployRetry = DeployRetry.OFF
 
     @property
     def needs_person(self) -> bool:
@@ -75,7 +78,10 @@ def choose_policies(kinds: Sequence[FailureKind], policies: Sequence[RecoveryPol
                jsonb_populate_record(NULL::wh_dead_letters, kind.fields) l, deadletters_get_policy(l, %s) p
          ORDER BY kind.number
     """
-    return [row.policy_id for row in fetch_all(sql, [json.dumps([k._asdict() for k in kinds]), _serialize(policies)])]
+    return [
+        row.policy_id
+        for row in fetch_all(sql, [json.dumps([k._asdict() for k in kinds]), serialize_policies(policies)])
+    ]
 
 
 def decide(
@@ -96,7 +102,7 @@ def decide(
         SELECT d.*, (SELECT name FROM deadletters_recovery_policies WHERE id = d.policy_id) AS policy_name
           FROM deadletters_decide(%s::uuid[], %s, %s, %s, %s) d
     """
-    policies_json = None if policies is None else _serialize(policies)
+    policies_json = None if policies is None else serialize_policies(policies)
     arguments = [uuid_array(ids), now, reschedule, policies_json]
     rows = fetch_all(sql, [*arguments, True])
     # The schedule is rarely disabled, and most letters do not depend on it.
@@ -115,6 +121,7 @@ def decide(
             max_recoveries=row.max_recoveries,
             sends_left=row.sends_left,
             is_out_of_time=row.due_since is not None and row.due_since <= now + MAX_DELAY - MAX_WAIT,
+            deploy_retry=DeployRetry(row.deploy_retry),
         )
         for row in rows
     }
@@ -123,10 +130,11 @@ def decide(
 def _may_need_schedule(row: Row) -> bool:
     if row.recovery_status == RecoveryStatus.RECOVERING or row.decision == Decision.AWAITS_GROUP:
         return False
-    return bool(row.kind == DecisionKind.AUTOMATIC or row.decision == Decision.UNSCHEDULED)
+    return bool(row.kind == DecisionKind.AUTOMATIC or row.decision in (Decision.UNSCHEDULED, Decision.AWAITS_HANDLER))
 
 
-def _serialize(policies: Iterable[RecoveryPolicy]) -> str:
+def serialize_policies(policies: Iterable[RecoveryPolicy]) -> str:
+    """Return the `p_policies` of the SQL functions."""
     return json.dumps([model_to_dict(policy) for policy in policies])
 
 

@@ -13,6 +13,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.base.digests import get_digest
 from deadletters.base.display.sections import load_section
 from deadletters.base.labels import display_name, get_label, get_title, source_label
+from deadletters.connectors.celery.workers import has_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.models import DeadLetter, PolicyMode, RecoveryPolicy
 from deadletters.models.recovery import POLICY_CAUSES
@@ -20,14 +21,14 @@ from deadletters.recovery.policies import known, order, services
 from deadletters.recovery.policies.preview import Preview
 from deadletters.triage.letters.queries.sources import get_source_choices
 from queues.core.outcomes import FailureReason
-from queues.core.sources import BROKER, SOURCES
+from queues.core.sources import BROKER, INBOX, SOURCES
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[RecoveryPolicy]
 else:
     _ModelForm = forms.ModelForm  # Not subscriptable at runtime.
 
-FIELDS = ("name", *RecoveryPolicy.SELECTORS, "mode", "max_recoveries", "first_delay_seconds")
+FIELDS = ("name", *RecoveryPolicy.SELECTORS, "mode", "max_recoveries", "first_delay_seconds", "retries_after_deploy")
 PREVIEW = "_preview"
 """The name of the button that shows the preview without saving."""
 PREVIEWED = "_previewed"
@@ -91,6 +92,7 @@ class PolicyForm(_ModelForm):
             "failure_reason": _("Reason"),
             "max_recoveries": _("Limit"),
             "first_delay_seconds": _("First delay (seconds)"),
+            "retries_after_deploy": _("Retry after a deploy"),
         }
         help_texts = {
             "message_type": _("A name, or a pattern such as “mail.*”. Empty for all."),
@@ -99,6 +101,10 @@ class PolicyForm(_ModelForm):
             "cause": _("Unless you choose them here, terminal errors, expired tasks and crashes need a person."),
             "max_recoveries": _("The most times that a letter is sent. It is then held for a person."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
+            "retries_after_deploy": _(
+                "In any mode, and outside the limit, send a letter once on each build on which it has not failed."
+                " For Celery, choose the source."
+            ),
         }
         widgets = {
             name: forms.TextInput({"list": f"known-{name}", "autocomplete": "off", "autocapitalize": "off"})
@@ -167,8 +173,8 @@ class PolicyForm(_ModelForm):
         """Return False for a change that can only stop automation, and that is sure to match letters."""
         changed = set(self.changed_data) - {"name", "version"}
         if self.instance.pk:
-            return bool(changed if self.instance.is_automatic else changed.intersection(RecoveryPolicy.SELECTORS))
-        return self.instance.is_automatic or bool(self.preview and self.preview.doubt)
+            return bool(changed if self.instance.can_send else changed.intersection(RecoveryPolicy.SELECTORS))
+        return self.instance.can_send or bool(self.preview and self.preview.doubt)
 
     def clean_message_type(self) -> str:
         """Store equivalent patterns in one form, so that duplicates are found."""
@@ -194,9 +200,12 @@ class PolicyForm(_ModelForm):
             self.cleaned_data["name"] = _get_default_name(policy)  # The old one may name another mode or task.
         if policy.mode == PolicyMode.REPEAT and (refusal := self._refuse_third_mode(policy)):
             self.add_error("mode", refusal)
-        if policy.is_automatic and policy.error_class.endswith("ExceptionGroup"):
+        if policy.can_send and policy.error_class.endswith("ExceptionGroup"):
             message = _("An exception group can contain any error. To recover every error, leave this field empty.")
             self.add_error("error_class", ValidationError(message, code="exception_group"))
+        if policy.retries_after_deploy and not _has_deploys(policy):
+            message = _("Only the built-in queues and a Celery source that is chosen above can retry after a deploy.")
+            self.add_error("retries_after_deploy", ValidationError(message, code="no_deploys"))
         self._check_selectors(policy)
 
     def _refuse_third_mode(self, policy: RecoveryPolicy) -> ValidationError | None:
@@ -228,6 +237,13 @@ class PolicyForm(_ModelForm):
             message = _("The policy “%(name)s” already selects exactly these letters. Edit that one.")
             error = ValidationError(message, code="duplicate", params={"name": display_name(duplicate.name)})
             self.add_error("message_type", error)
+
+
+def _has_deploys(policy: RecoveryPolicy) -> bool:
+    """Return True if a policy selects letters that the retry after a deploy can cover."""
+    if not policy.source:
+        return policy.cause in ("", *order.list_causes(INBOX))
+    return policy.source in SOURCES or has_workers(load_all_connectors().get(policy.source))
 
 
 def _get_default_name(policy: RecoveryPolicy) -> str:

@@ -55,15 +55,16 @@ def find_hidden(policies: Sequence[RecoveryPolicy]) -> dict[int, list[RecoveryPo
 def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[RecoveryPolicy]:
     """Return the list as it would be with a changed or new policy, which needs an ID. Positions are set, not saved.
 
-    A policy that is added as manual, or becomes manual, goes to the top. An automatic one goes last or, if it is new,
-    directly above an automatic one that would hide it. Any other change keeps a policy's place.
+    A policy that sends nothing goes to the top when it is added, or stops sending. One that can send, even if only
+    after a deploy, goes last or, if it is new, directly above an automatic one that would hide it. Any other change
+    keeps a policy's place.
     """
     if before := next((each for each in policies if each.pk == policy.pk), None):
         policy.position = _get_position_after_change(before, policy, policies)
         changed = [policy if each is before else each for each in policies]
         return sorted(changed, key=lambda each: (each.is_default, each.position, each.pk))
     index = 0
-    if policy.is_automatic:
+    if policy.can_send:
         index = sum(not each.is_default for each in policies)
         ordinary = copy(policy)
         ordinary.mode = PolicyMode.RECOVER  # It is hidden even if lost workers would still reach it.
@@ -75,10 +76,10 @@ def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[Re
 def _get_position_after_change(
     before: RecoveryPolicy, after: RecoveryPolicy, policies: Sequence[RecoveryPolicy]
 ) -> int:
-    if before.is_default or before.is_automatic == after.is_automatic:
+    if before.is_default or before.can_send == after.can_send:
         return before.position
     positions = [each.position for each in policies]
-    return max(positions) + 1 if after.is_automatic else min(positions) - 1
+    return max(positions) + 1 if after.can_send else min(positions) - 1
 
 
 def number(policies: list[RecoveryPolicy]) -> list[RecoveryPolicy]:

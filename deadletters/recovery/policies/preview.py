@@ -14,13 +14,22 @@ from django.utils.translation import ngettext
 from deadletters.base.display.sections import load_section
 from deadletters.base.labels import display_name
 from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies
-from deadletters.lifecycle.policies.simulate import SENDING, Effect, PolicyChange, Simulation, simulate
+from deadletters.lifecycle.policies.simulate import (
+    MAX_COUNTED,
+    SENDING,
+    Effect,
+    PolicyChange,
+    Simulation,
+    exclude_masked_types,
+    simulate,
+)
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import Decision, PolicyMode, RecoveryPolicy
-from deadletters.models.recovery import EXPIRED_CAUSE
+from deadletters.models.recovery import EXPIRED_CAUSE, DeployRetry
 from deadletters.recovery.policies import known, order
 from deadletters.recovery.progress import format_duration
+from deadletters.recovery.queries.build_retries import get_deploy_retries, simulate_retries
 from queues.core.outcomes import Cause
 from queues.core.sources import SOURCES
 
@@ -102,6 +111,8 @@ class Preview:
             yield _("It sends %(letters)s.") % count(sum(decisions[each] for each in SENDING))
         else:
             yield _("It leaves %(letters)s to a person.") % count(decisions.total())
+        if self.policy.retries_after_deploy or self.before:  # The letters that leave a policy may reach another.
+            yield from _describe_deploy_retries(PolicyChange(before=self.before, after=self.policy), self.policies)
         if decisions[Decision.EXHAUSTED]:
             yield _("It holds %(letters)s with no recoveries or time left.") % count(decisions[Decision.EXHAUSTED])
         for decision, letters in decisions.items():
@@ -117,7 +128,36 @@ class Preview:
             yield _("“%(mode)s” would also send %(letters)s.") % {"mode": PolicyMode.REPEAT.label, **count(more)}
 
     def describe_sends(self) -> Iterator[str]:
-        """Yield how often, and for how long, an automatic policy sends a letter."""
+        """Yield how often, and for how long, the policy sends a letter."""
+        policy = self.policy
+        if policy.is_automatic:
+            yield from self._describe_schedule()
+        yield self._describe_deploys()
+        if not policy.retries_after_deploy and not policy.max_recoveries:
+            return
+        if policy.cause == Cause.TERMINAL:
+            yield _("These tasks raised Terminal, to say that another attempt cannot succeed. It sends them anyway.")
+        if policy.cause == EXPIRED_CAUSE:
+            yield _("The senders of these tasks did not want them to run late. It sends them anyway.")
+        if policy.error_class or policy.error_code:
+            yield _("A letter that fails with another error leaves this policy.")
+        if not is_recovery_enabled():
+            yield _("Policies send nothing at the moment, because automatic recovery is switched off.")
+
+    def _describe_deploys(self) -> str:
+        (retry,) = get_deploy_retries([self.policy])
+        if retry is DeployRetry.OFF:
+            return _("A deploy sends no letter.")
+        if retry is DeployRetry.NO_BUILD:
+            return _("No build is named, so a deploy sends no letter until the workers name their builds.")
+        if self.policy.source:
+            return _("Each deploy or rollback sends a letter once, unless it has failed or been retried on that build.")
+        return _(
+            "In the built-in queues, each deploy or rollback sends a letter once, unless it has failed or been retried"
+            " on that build."
+        )
+
+    def _describe_schedule(self) -> Iterator[str]:
         policy = self.policy
         if not policy.max_recoveries:
             yield _("With a limit of 0, it holds each letter at once.")
@@ -133,16 +173,6 @@ class Preview:
             yield _("It may not reach the limit, because a letter is held a day after it first fell due.")
         yield _("In a group that keeps failing, letters take turns, one each minute, so each may be sent less often.")
         yield self._describe_retries(count_sends(policy, 0).times)
-        if policy.source in ("", *SOURCES):
-            yield _("In the built-in queues, each new build adds one recovery.")
-        if policy.cause == Cause.TERMINAL:
-            yield _("These tasks raised Terminal, to say that another attempt cannot succeed. It sends them anyway.")
-        if policy.cause == EXPIRED_CAUSE:
-            yield _("The senders of these tasks did not want them to run late. It sends them anyway.")
-        if policy.error_class or policy.error_code:
-            yield _("A letter that fails with another error leaves this policy.")
-        if not is_recovery_enabled():
-            yield _("Policies send nothing at the moment, because automatic recovery is switched off.")
 
     def _describe_retries(self, sends: int) -> str:
         failures = load_section("policy attempts", self._list_matches).value or {}
@@ -217,7 +247,28 @@ def describe_deletion(policy: RecoveryPolicy) -> list[str]:
         ),
     }
     sentences = [text % {"letters": format_open_letters(count, simulation)} for text, count in counts.items()]
+    sentences += _describe_deploy_retries(PolicyChange(before=policy, after=None), list(RecoveryPolicy.objects.all()))
     return [_("The next policy that matches a letter then decides. That may be a default which sends it."), *sentences]
+
+
+def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPolicy]) -> Iterator[str]:
+    """Yield how many letters are retried on the running builds as soon as a change is saved, including held ones."""
+    sets = change.get_policy_sets(policies)
+    retries = load_section("deploy retries", lambda: [simulate_retries(each, MAX_COUNTED) for each in sets]).value
+    if retries is None:
+        yield _("Letters that have not failed on the running build may be retried at once. The count did not finish.")
+        return
+    before, after = retries
+    own_id = change.after and change.after.pk
+    ids = [letter_id for letter_id, policy_id in after.items() if policy_id == own_id or letter_id not in before]
+    if any(policy and policy.message_type for policy in (change.before, change.after)):
+        ids = exclude_masked_types(ids)
+    if ids or len(after) == MAX_COUNTED:
+        yield ngettext(
+            "%(count)s letter has not failed on the running build, and is retried at once.",
+            "%(count)s letters have not failed on the running build, and are retried at once.",
+            len(ids),
+        ) % {"count": f"{len(ids):,}{'+' if len(after) == MAX_COUNTED else ''}"}
 
 
 def format_open_letters(count: int, simulation: Simulation) -> str:

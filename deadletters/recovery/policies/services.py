@@ -46,6 +46,8 @@ def authorize_save(user: Any, before: RecoveryPolicy | None, after: RecoveryPoli
 def _may_send_more(before: RecoveryPolicy, after: RecoveryPolicy) -> bool:
     if any(getattr(before, name) != getattr(after, name) for name in RecoveryPolicy.SELECTORS):
         return True  # The letters that leave even a manual policy may reach an automatic one.
+    if after.retries_after_deploy and not before.retries_after_deploy:
+        return True
     return after.is_automatic and (
         PolicyMode.values.index(after.mode) > PolicyMode.values.index(before.mode)
         or after.max_recoveries > before.max_recoveries
@@ -133,7 +135,7 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     # A swap affects only the letters that both policies match.
     affected = [policy] if len(section) == 2 else section
     authorize(user, CHANGE_POLICY, *affected)
-    if any(each.is_automatic for each in section[1:]):
+    if any(each.can_send for each in section[1:]):
         authorize(user, ADD_POLICY, *affected)
     policies[start : end + 1] = order.swap(section, seen_ids)
     RecoveryPolicy.objects.bulk_update(order.number(policies), ["position"])

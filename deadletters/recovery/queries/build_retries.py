@@ -1,4 +1,4 @@
-"""Find the letters to retry on a new build, and summarise past build retries. See `build_retries.sql`."""
+"""Find the letters to retry after a deploy, and summarise past build retries. See `build_retries.sql`."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -8,8 +8,12 @@ from uuid import UUID
 from django.db.models import Count, QuerySet
 from django.db.models.expressions import RawSQL
 
-from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
+from deadletters.lifecycle.policies.decisions import serialize_policies
+from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryPolicy, RecoveryRun, RunKind
+from deadletters.models.recovery import DeployRetry
 from deadletters.triage.groups.queries.sources import get_builds
+from queues.conf import UNVERSIONED, conf
+from queues.core.sources import SOURCES
 from queues.db import fetch_all
 
 
@@ -19,12 +23,45 @@ def build_retry_letters(group_id: UUID, build: str, source: str = "") -> QuerySe
     return DeadLetter.objects.filter(dead_letter_id__in=eligible)
 
 
-def build_retry_groups(build: str, after: UUID | None, limit: int) -> tuple[Sequence[UUID], UUID | None]:
+def build_retry_groups(
+    build: str, after: UUID | None, limit: int, source: str = ""
+) -> tuple[Sequence[UUID], UUID | None]:
     """Scan `limit` groups in id order. Return those that need a build retry, and the next `after` (None at the end)."""
-    rows = fetch_all(
-        "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s)", [build, after or UUID(int=0), limit]
-    )
+    sql = "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s, %s)"
+    rows = fetch_all(sql, [build, source, after or UUID(int=0), limit])
     return [group_id for group_id, is_due in rows if is_due], (rows[-1].group_id if len(rows) == limit else None)
+
+
+def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUID, int]:
+    """Return the letters that these policies would retry on the running builds, each with the ID of its policy."""
+    sql = """
+        SELECT c.dead_letter_id, p.policy_id
+          FROM (SELECT DISTINCT build, source FROM deadletters_generations
+                 WHERE deployed_at IS NOT NULL AND build <> %(unversioned)s
+                   AND NOT deadletters_is_replaced(build, source)) b
+         CROSS JOIN LATERAL (
+               SELECT * FROM deadletters_build_retry_candidates(b.build, b.source, now(), false, %(policies)s::jsonb)
+                LIMIT %(limit)s) c
+         CROSS JOIN LATERAL (SELECT l FROM wh_dead_letters l WHERE l.dead_letter_id = c.dead_letter_id LIMIT 1) letter
+         CROSS JOIN LATERAL deadletters_get_policy(letter.l, %(policies)s::jsonb) p
+         LIMIT %(limit)s
+    """
+    rows = fetch_all(sql, {"policies": serialize_policies(policies), "unversioned": UNVERSIONED, "limit": limit})
+    return {row.dead_letter_id: row.policy_id for row in rows}
+
+
+def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
+    """Return whether a deploy sends the letters of each policy, judging by the latest build of its source."""
+    latest = Generation.objects.order_by("source", "-last_seen_at").distinct("source")
+    builds = {"": conf().generation, **dict(latest.values_list("source", "build"))}
+
+    def get_retry(policy: RecoveryPolicy) -> DeployRetry:
+        if not policy.retries_after_deploy:
+            return DeployRetry.OFF
+        build = builds.get("" if policy.source in SOURCES else policy.source, UNVERSIONED)
+        return DeployRetry.NO_BUILD if build == UNVERSIONED else DeployRetry.ON
+
+    return [get_retry(policy) for policy in policies]
 
 
 def build_retry_fixed_groups(build: str, source: str, limit: int) -> Sequence[UUID]:
@@ -51,7 +88,7 @@ def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Seque
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()
-    run_counts = Counter(runs.values_list("generation_source", "generation"))
+    run_counts = Counter(row[:2] for row in set(runs.values_list("generation_source", "generation", "group_id")))
     items = RecoveryItem.objects.filter(run__in=runs).order_by()
     rows = items.values_list("run__generation_source", "run__generation", "state").annotate(count=Count("*"))
     item_counts = {(source, build, state): count for source, build, state, count in rows}

@@ -7,6 +7,7 @@ from uuid import UUID
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.models import DeadLetter, Decision, DecisionKind
+from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.runs import read_retry_errors
 from deadletters.triage.letters.queries.detail import get_secrets
 from deadletters.triage.letters.queries.sentences import describe_waits
@@ -35,6 +36,7 @@ class LetterWait:
     policy_id: int | None
     max_recoveries: int | None
     sends_left: int | None
+    deploy_retry: DeployRetry
     earlier_letter_id: UUID | None
     error: str
 
@@ -63,6 +65,7 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
         policy_id=wait.policy_id if has_policy and wait.decision not in _NOT_BY_POLICY else None,
         max_recoveries=wait.max_recoveries,
         sends_left=wait.sends_left,
+        deploy_retry=wait.deploy_retry,
         earlier_letter_id=earlier_letter_id,
         error=mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else "",
     )

@@ -24,6 +24,7 @@ from deadletters.contents.payloads.letters import mask_field, mask_letter
 from deadletters.contents.payloads.secrets import get_masked_warnings, hide_in_warnings
 from deadletters.lifecycle.rules import HELD, HOLD_REASONS, WarningClass
 from deadletters.models import DeadLetter, Decision
+from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
 from deadletters.reports.exports import queries
 from deadletters.reports.exports.formats import ExportFormat, stream_export
@@ -140,8 +141,10 @@ LETTER_WAIT = Shape(
     way_out=Text("sentence", help_text="The same sentence as `reason`."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
     run_id=Id(null=True, help_text="The run that will send the letter, if there is one yet."),
-    max_recoveries=Integer(null=True, help_text="Its policy's limit. Null if no policy sends the letter."),
+    max_recoveries=Integer(null=True, help_text="Its policy's limit. Null unless the policy is automatic."),
     sends_left=Integer(null=True, help_text="How often its policy may still send the letter."),
+    deploy_retry=Choice(list(DeployRetry), help_text="Whether each other build sends it once, outside the limit."),
+    earlier_letter_id=Id(null=True, help_text="The letter of its stream that has to go first."),
     error=Masked(help_text="The error after which a recovery is retrying, or an empty string."),
 )
 LETTER_WARNING = Shape(

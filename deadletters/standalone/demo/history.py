@@ -197,7 +197,7 @@ def create_history() -> int:
         Generation.objects.update_or_create(
             service=conf().service,
             build=build,
-            defaults=dict.fromkeys(["first_seen_at", "last_seen_at", "deployed_at", "retries_ended_at"], now - age),
+            defaults=dict.fromkeys(["first_seen_at", "last_seen_at", "deployed_at"], now - age),
         )
 
     RecoveryPolicy.objects.get_or_create(

@@ -21,7 +21,6 @@ from deadletters.models import (
     DeadLetter,
     FailureGroup,
     MessageSuccess,
-    RecoveryPolicy,
     RecoveryStatus,
     SourceCount,
     SubjectCount,
@@ -34,6 +33,7 @@ from queues.hooks import subscribe
 from tests.support import shell
 from tests.support.connectors import MemoryConnector, build_message, configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
+from tests.support.waiting import automate_imports
 
 
 def get_subjects(letter):
@@ -122,7 +122,7 @@ def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, oper
 
 
 def test_success_without_a_token_adds_one_warning_and_cancels_the_automatic_retry(memory):
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover")
+    automate_imports()
     letter, other = memory.add(identity="a"), memory.add(identity="b")
 
     for _ in range(2):
@@ -215,7 +215,7 @@ def test_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):
 def test_imported_letters_are_scheduled_only_if_their_policy_is_made_automatic(memory):
     assert memory.add().next_recovery_at is None
 
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover")
+    automate_imports()
 
     assert memory.add().next_recovery_at > timezone.now()
     assert memory.add(destination=None).next_recovery_at is None

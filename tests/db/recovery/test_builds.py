@@ -106,31 +106,14 @@ def test_new_build_starts_one_run_per_eligible_group():
     assert run.scope == {"build_retry": {"group": str(groups[0].pk), "build": "b-2"}}
     assert run.actor == "build b-2"
     assert run.plan["canary"] > 0
-    generation = Generation.objects.get(build="b-2")
-    assert generation.retries_started_at <= generation.retries_ended_at
 
 
-def test_restart_retries_nothing():
-    create_group()
-    create_group_letter()
-    _, worker = deploy()
-    expire_workers(worker)
-    RecoveryRun.objects.all().delete()
-
-    report_build("b-2")
-
-    assert builds.check() == 0
-    assert started_build_retries() == []
-
-
-def test_first_build_is_only_registered():
+def test_build_does_not_retry_its_own_letters():
     create_group()
     create_group_letter()
     report_build("b-1")
 
     assert builds.check() == 0
-    generation = Generation.objects.get()
-    assert (generation.retries_started_at, generation.retries_ended_at is None) == (None, False)
 
 
 def test_first_build_retries_letters_of_an_unregistered_build():
@@ -142,16 +125,17 @@ def test_first_build_retries_letters_of_an_unregistered_build():
     assert started_build_retries() == [(group.pk, "b-9")]
 
 
-def test_rollback_retries_nothing():
-    group = create_group()
-    _, new = deploy()
-    expire_workers(new)
-    create_group_letter(generation="b-2")
-    report_build("b-1")
-
+def test_slow_scan_postpones_the_next(monkeypatch):
+    monkeypatch.setattr(builds, "SLOW_SCAN_SECONDS", 0)
+    monkeypatch.setattr(builds, "SLOW_SCAN_PAUSE", 10**8)
+    create_group()
+    deploy()
+    create_group_letter()
     assert builds.check() == 0
-    assert started_build_retries() == []
-    assert build_retries.build_retry_letters(group.pk, "b-1").exists(), "the letter itself is eligible"
+
+    Generation.objects.update(next_scan_at=F("first_seen_at"))
+
+    assert builds.check() == 1
 
 
 def test_rolling_deployment_retries_once_after_old_workers_stop():
@@ -291,7 +275,7 @@ def test_groups_are_scanned_one_page_per_transaction(monkeypatch):
 
     assert deploy()[0] == 3
 
-    assert len(scanned) == 10_000 // builds.GROUPS_PER_TRANSACTION + 1
+    assert len(scanned) == 2 * (10_000 // builds.GROUPS_PER_TRANSACTION + 1), "once for each build"
     assert all(scanned)
 
 

@@ -1,4 +1,4 @@
-"""A policy sends a letter at most its limit. Only the built-in queues get one more send for each build."""
+"""A policy sends a letter at most its limit. Only its retry after a deploy adds a send for each build."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -60,7 +60,7 @@ def test_remote_task_is_sent_at_most_its_limit_whatever_the_deploys(worker, mode
     assert get_decision().decision is Decision.EXHAUSTED
 
 
-def test_each_new_build_adds_one_send_in_the_built_in_queues(shop, configure, monkeypatch):
+def test_retry_after_a_deploy_adds_one_send_for_each_build(shop, configure, monkeypatch):
     monkeypatch.setattr(builds, "STAGGER_SECONDS", 0)
 
     def run_build(build):
@@ -70,7 +70,7 @@ def test_each_new_build_adds_one_send_in_the_built_in_queues(shop, configure, mo
             builds.check()
             run_schedule(after=5 * MINUTE)
 
-    create_policy(max_recoveries=2)
+    create_policy(max_recoveries=2, retries_after_deploy=True)
     run_build("1")
     dead_letter_messages(1)
     shop.payloads.clear()

@@ -206,6 +206,7 @@ def test_manual_policies_come_first_and_automatic_ones_follow_by_rank(upgrade):
 
 def test_defaults_equal_those_of_a_new_database(upgrade):
     fields = ("name", "position", "cause", "failure_reason", "mode", "max_recoveries", "first_delay_seconds")
+    fields += ("retries_after_deploy",)
     statement = f"SELECT {', '.join(fields)} FROM deadletters_recovery_policies WHERE is_default ORDER BY position"
     new = [RecoveryPolicy(**values) for values in DEFAULT_POLICIES]
 
@@ -347,7 +348,7 @@ def test_no_list_of_policies_sends_a_failure_that_it_did_not_send_before(old_dat
         for _ in range(500):
             policies = choose_policies(generator, defaults)
             models = [SimpleNamespace(**row, pk=row["id"], first_delay_seconds=0) for row in policies]
-            converted = [vars(policy) for policy in migration.convert_list(models)]
+            converted = [vars(policy) | {"retries_after_deploy": False} for policy in migration.convert_list(models)]
 
             before = list_failures(old, LIST_AUTOMATIC_BEFORE, policies)
             after = list_failures(new, LIST_AUTOMATIC, converted)

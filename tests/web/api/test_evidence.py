@@ -18,13 +18,14 @@ from deadletters.connectors.importing.jsonlines import parse_line
 from deadletters.connectors.importing.records import parse_record
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.lifecycle.rules import HELD, OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
-from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
+from deadletters.models import DeadLetter, RecoveryRun
 from deadletters.recovery import services as run_services
 from deadletters.triage.letters import services
 from queues.db import fetch_all, fetch_value
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure, with_warnings
 from tests.support.runs import reason_counts
+from tests.support.waiting import automate_imports
 
 pytestmark = pytest.mark.django_db
 
@@ -73,7 +74,7 @@ def recover(user):
 
 @pytest.fixture
 def worker():
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover")
+    automate_imports()
     worker = RemoteWorker()
     worker.beat()
     return worker

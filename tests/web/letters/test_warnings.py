@@ -45,6 +45,7 @@ from tests.support.html import get_form_data, get_text, select
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, reason_counts
 from tests.support.scheduling import scan
 from tests.support.urls import get_url
+from tests.support.waiting import automate_imports
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 
@@ -123,7 +124,7 @@ def failed_again_without_a_warning(memory, user):
     ],
 )
 def test_only_a_letter_without_warnings_is_recovered_automatically(memory, operator, create):
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
+    automate_imports(first_delay_seconds=0)
     letter = create(memory, operator)
     is_automatic = create is failed_again_without_a_warning
     refingerprint.update_groups()
@@ -363,7 +364,7 @@ def test_policy_sends_an_undeliverable_recovery_again_but_not_a_refused_one(memo
 @pytest.mark.parametrize("has_receipts", [False, True])
 @pytest.mark.parametrize("way", ["policy", "letter", "run", "skip_warned"])
 def test_notice_is_shown_and_blocks_nothing(memory, has_receipts, way):
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
+    automate_imports(first_delay_seconds=0)
     memory.sends_receipts = has_receipts
     letter = memory.add(warnings=[LetterWarning(WarningCode.MAY_NOT_RETURN, WARNING)])
     (details,) = APIClient("Viewers").get(f"letters/{letter.pk}/").json()["warning_details"]
@@ -380,7 +381,7 @@ def test_notice_is_shown_and_blocks_nothing(memory, has_receipts, way):
 
 
 def test_silent_recovery_with_a_notice_is_held(memory, operator):
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
+    automate_imports(first_delay_seconds=0)
     memory.sends_receipts = True
     recover_and_drain(memory.add(warnings=[LetterWarning(WarningCode.MAY_NOT_RETURN, WARNING)]), operator)
     DeadLetter.objects.update(last_recovery_at=Now() - timedelta(days=1), redelivered_at=Now() - timedelta(days=1))

@@ -1,4 +1,24 @@
--- Register builds, and select the letters to retry on a new build.
+-- Register builds, and select the letters to retry after a deploy.
+
+-- Returns true if a run has had the chance to send a letter since the build p_build was last deployed. So the letters
+-- behind failed canaries wait for the next deploy, and a letter that cannot be sent does not start one run after another.
+--
+-- A run that was not stopped has had no chance if the letter was behind another of its stream, or has changed.
+-- Takes no locks.
+CREATE FUNCTION deadletters_was_offered(p_letter uuid, p_row_version integer, p_build bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
+         CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
+          JOIN deadletters_generations b ON b.id = p_build AND (b.build, b.source) = (r.generation, r.generation_source)
+         WHERE r.kind = 'build_retry'
+           AND (r.stop_reason <> '' OR i.state <> 'skipped' OR i.reason = 'withdrawn'
+                OR i.reason <> 'stream_blocked' AND i.row_version = p_row_version)
+           AND NOT EXISTS (SELECT FROM deadletters_generations o
+                            WHERE o.source = b.source AND o.service = b.service AND o.id <> b.id
+                              AND o.last_seen_at > r.created_at));
+END $$;
 
 -- Returns the letters that are eligible for a retry on a build. A build retry does not count against the policy.
 --
@@ -8,18 +28,25 @@
 --   * The fix of a user with limited permissions applies only to their sources. The other letters stay out of the
 --     build retry that it sets off, and on other builds they are treated as if the group were not fixed.
 --   * The letter has been neither retried nor dead-lettered on this build.
---   * Its policy is automatic, or its group is marked as fixed in this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
---     build dead-lettered it, or to any service if that build is unknown. An imported letter is retried only if its
---     group is marked as fixed in this build.
+--     build dead-lettered it, or to any service if that build is unknown.
 --   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project
 --     and has had no build retry of its own on this build.
+--   * Its policy retries after a deploy, or p_with_fixes is true and its group is marked as fixed in this build.
+--     A policy retries an imported letter only on a build of its source's own workers. A failure that names no build
+--     may be one of this build, unless it is older than the deploy.
+--
+-- p_policies: for a simulation; see policies.sql.
+-- can_start: no other letter of its stream has to go first.
 --
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of a group's. PostgreSQL inlines this
--- function, and the caller must select a group or a letter. Takes no locks.
-CREATE FUNCTION deadletters_build_retry_candidates(p_build text, p_source text, p_now timestamptz)
-RETURNS TABLE (dead_letter_id uuid, group_id uuid) LANGUAGE sql STABLE AS $$
-    SELECT l.dead_letter_id, g.group_id
+-- function, and the caller must select a group or a letter, or set a timeout. Takes no locks.
+CREATE FUNCTION deadletters_build_retry_candidates(
+    p_build text, p_source text, p_now timestamptz, p_with_fixes boolean DEFAULT true, p_policies jsonb DEFAULT NULL
+) RETURNS TABLE (dead_letter_id uuid, group_id uuid, can_start boolean) LANGUAGE sql STABLE AS $$
+    SELECT l.dead_letter_id, g.group_id,
+           l.stream_id IS NULL OR NOT EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id))
+                                  AND NOT EXISTS (SELECT FROM deadletters_blocking_letter(l))
       FROM deadletters_failure_groups g
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
@@ -27,26 +54,36 @@ RETURNS TABLE (dead_letter_id uuid, group_id uuid) LANGUAGE sql STABLE AS $$
            SELECT g.state = 'fixed' AND (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS applies) fix
      WHERE fix.applies = (g.state = 'fixed' AND g.fixed_in_generation = p_build)
        AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-       AND (SELECT nullif(r.restriction, 'exhausted') FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
-       AND NOT l.retried_on_generations @> ARRAY[p_build]
-       AND NOT EXISTS (SELECT FROM deadletters_occurrences e
-                        WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
-       AND (fix.applies OR EXISTS (SELECT FROM deadletters_get_policy(l) p WHERE p.is_automatic))
-       AND EXISTS (
-           SELECT FROM deadletters_generations b
-            WHERE b.build = p_build AND b.source = p_source AND p_source IN ('', l.source_table)
-              AND CASE
-                  WHEN l.origin IS NOT NULL THEN fix.applies AND l.destination IS NOT NULL
-                      AND (p_source <> '' OR deadletters_follows_project(l.source_table) AND NOT EXISTS (
-                           SELECT FROM deadletters_recovery_runs r
-                            WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
-                              AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = l.source_table))
-                  WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
-                  WHEN l.source_table = 'wh_outbox' THEN
-                      NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
-                      OR EXISTS (SELECT FROM deadletters_generations o
-                                  WHERE o.build = l.generation AND o.service = b.service AND o.source = '')
-                  ELSE b.types @> ARRAY[l.message_type] END)
+       AND l.generation IS DISTINCT FROM p_build AND NOT l.retried_on_generations @> ARRAY[p_build]
+       AND p_source IN ('', l.source_table)
+       -- Each check of the builds reads the open letters, so the cheaper conditions come first.
+       AND (SELECT true FROM deadletters_generations b
+             WHERE b.build = p_build AND b.source = p_source
+               AND CASE
+                   WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL
+                       AND (p_source <> '' OR fix.applies AND deadletters_follows_project(l.source_table) AND NOT EXISTS (
+                            SELECT FROM deadletters_recovery_runs r
+                             WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
+                               AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = l.source_table))
+                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
+                   WHEN l.source_table = 'wh_outbox' THEN
+                       NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
+                       OR EXISTS (SELECT FROM deadletters_generations o
+                                   WHERE o.build = l.generation AND o.service = b.service AND o.source = '')
+                   ELSE b.types @> ARRAY[l.message_type] END
+               AND CASE
+                   WHEN fix.applies AND p_with_fixes
+                        OR (l.generation NOT IN ('', 'unversioned') OR l.dead_lettered_at < coalesce(b.deployed_at, p_now))
+                        AND (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(
+                                    l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason,
+                                    l.error_class, l.error_code, p_policies) p)
+                        AND (l.origin IS NULL OR deadletters_workers_since(p_source) IS NOT NULL)
+                        AND NOT deadletters_was_offered(l.dead_letter_id, l.row_version, b.id)
+                   THEN NOT EXISTS (SELECT FROM deadletters_occurrences e
+                                     WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
+                        AND (SELECT nullif(r.restriction, 'exhausted')
+                               FROM deadletters_get_restriction(l.dead_letter_id, p_now, p_policies) r) IS NULL END
+             LIMIT 1)
 $$;
 
 -- Returns the letters of a group that are eligible for a retry on a build. Takes no locks.
@@ -55,7 +92,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
     SELECT c.dead_letter_id FROM deadletters_build_retry_candidates(p_build, p_source, p_now) c WHERE c.group_id = p_group
 $$;
 
--- Returns true if a group has had its one retry on a build of p_source. A connector may have followed the project
+-- Returns true if a group has had a retry on a build of p_source. A connector may have followed the project
 -- earlier, so the project's build retry counts if it can have included its letters. Takes no locks.
 CREATE FUNCTION deadletters_has_build_retry(p_group deadletters_failure_groups, p_build text, p_source text) RETURNS boolean
 LANGUAGE sql STABLE AS $$
@@ -113,14 +150,19 @@ BEGIN
                AND NOT EXISTS (SELECT FROM deadletters_generations b WHERE b.build = p_build AND b.deployed_at IS NOT NULL));
 END $$;
 
--- Returns the next p_limit groups after p_after in id order. is_due: the group has eligible letters and no build retry
--- on this build of the project. JIT is off because compiling takes longer than the query.
-CREATE FUNCTION deadletters_build_retry_groups(p_build text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
-RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
+-- Returns the next p_limit groups after p_after in id order. is_due: a policy retries one of the group's letters on this
+-- build of p_source, and no such run is under way. JIT is off because compiling takes longer than the query.
+CREATE FUNCTION deadletters_build_retry_groups(
+    p_build text, p_source text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = '')
-           AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, '', p_now))
+                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'build_retry'
+                          AND r.generation_source = p_source
+                          -- A run that was stopped before its snapshot has no items for deadletters_was_offered.
+                          AND (r.finished_at IS NULL OR r.state = 'stopped' AND r.snapshot_at IS NULL))
+           AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_now, false) c
+                        WHERE c.group_id = g.group_id AND c.can_start OFFSET 0)
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id
 $$;
@@ -138,22 +180,15 @@ CREATE FUNCTION deadletters_build_retry_fixed_groups(
      LIMIT p_limit
 $$;
 
--- Creates or refreshes the project's builds. A service's first build needs no build retry, unless there are letters from other builds.
+-- Creates or refreshes the project's builds.
 --
 -- p_builds: array of {service, build, types, perspectives}.
 -- Returns their ids. Locks: the builds, ordered by service and name.
 CREATE FUNCTION deadletters_register_generations(p_builds jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (id bigint) LANGUAGE sql AS $$
-    INSERT INTO deadletters_generations AS k (service, build, types, perspectives, first_seen_at, last_seen_at,
-                                  retries_ended_at)
-    SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now, s.retries_ended_at
+    INSERT INTO deadletters_generations AS k (service, build, types, perspectives, first_seen_at, last_seen_at)
+    SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now
       FROM jsonb_to_recordset(p_builds) AS b(service text, build text, types text[], perspectives text[])
-     CROSS JOIN LATERAL (
-           SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service AND o.source = '') THEN NULL
-                       WHEN EXISTS (SELECT FROM wh_dead_letters l
-                                     WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-                                       AND l.generation <> b.build) THEN NULL
-                       ELSE p_now END AS retries_ended_at) s
      ORDER BY b.service, b.build
     ON CONFLICT (service, build, source) DO UPDATE
        SET last_seen_at = greatest(k.last_seen_at, excluded.last_seen_at),

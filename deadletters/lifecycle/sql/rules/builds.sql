@@ -29,6 +29,14 @@ CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS bo
                               AND b.first_seen_at < deadletters_workers_since(p_source))))
 $$;
 
+-- Returns true if each service that has run a build has since run another deployed one, which may be older. Takes no locks.
+CREATE FUNCTION deadletters_is_replaced(p_build text, p_source text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT bool_and(EXISTS (SELECT FROM deadletters_generations o
+                             WHERE o.source = b.source AND o.service = b.service AND o.last_seen_at > b.last_seen_at
+                               AND o.deployed_at IS NOT NULL)) IS TRUE
+      FROM deadletters_generations b WHERE b.build = p_build AND b.source = p_source
+$$;
+
 -- Returns true if a source's build p_build is p_fix, or was first seen after p_fix in the same service.
 --
 -- A build of this project can fail before it has been registered, and is then the newest. Takes no locks.

@@ -94,14 +94,15 @@ $$;
 --     decision is 'due' or 'in_run'.
 -- waits_until: when the wait ends by itself, if that is known.
 -- policy_id: the letter's policy, even if that is manual. max_recoveries, sends_left: NULL unless automation sends it.
+-- deploy_retry: a DeployRetry (models/recovery.py).
 -- recovery_status to due_since: the values that the letter should have. is_changed: it has others.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL,
     p_is_enabled boolean DEFAULT true
 ) RETURNS TABLE (
     dead_letter_id uuid, decision text, kind text, waits_until timestamptz, run_id uuid, policy_id bigint,
-    max_recoveries integer, sends_left integer, recovery_status integer, operator_disposition integer, held_by_group uuid,
-    hold_reason text, next_recovery_at timestamptz, due_since timestamptz, is_changed boolean
+    max_recoveries integer, sends_left integer, deploy_retry text, recovery_status integer, operator_disposition integer,
+    held_by_group uuid, hold_reason text, next_recovery_at timestamptz, due_since timestamptz, is_changed boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
     l record;
@@ -114,9 +115,9 @@ DECLARE
 BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.source_table, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at,
-               d.due_since, d.recovery_attempts, d.last_recovery_at, d.hold_reason AS stored_hold_reason, r.*, p.*,
+               d.due_since, d.recovery_attempts, d.last_recovery_at, d.generation, d.hold_reason AS stored_hold_reason, r.*, p.*,
                d.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_waiting,
-               d.stream_id IS NOT NULL AS has_stream, d.due_since + {{max_wait}} AS day_ends_at, d.dead_lettered_at,
+               d.stream_id IS NOT NULL AS has_stream, d.due_since + {{max_wait}} AS day_ends_at,
                -- The delay starts with the import, so that an old backlog is not sent back at once. A send that could
                -- not be delivered starts it too.
                greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz,
@@ -138,6 +139,11 @@ BEGIN
         policy_id := l.policy_id;
         max_recoveries := l.max_recoveries;
         sends_left := l.max_recoveries - least(l.recovery_attempts, l.max_recoveries);
+        deploy_retry := CASE
+            WHEN NOT l.retries_after_deploy OR NOT l.can_be_sent OR l.fixed_in IS NOT NULL
+                 OR l.restriction IN ('has_warnings', 'linked_task') THEN 'off'
+            WHEN l.generation NOT IN ('', 'unversioned') THEN 'on'
+            ELSE 'no_build' END;
 
         -- 1. The schedule. Most letters have no item, which saves the search for their run.
         SELECT * INTO v_run FROM deadletters_get_waiting_run(l.dead_letter_id, p_now)
@@ -181,10 +187,10 @@ BEGIN
             WHEN l.awaits_group THEN 'awaits_group'  -- The letter's final group may be held or muted.
             WHEN sends_left = 0 OR v_is_out_of_time THEN 'exhausted'
             WHEN v_gate.is_paused THEN 'run_paused'
-            WHEN v_due_at > p_now THEN 'scheduled'
-            WHEN l.group_id IS NULL AND p_policies IS NULL THEN 'awaits_group'
-            WHEN v_gate.is_duplicate THEN 'duplicate'
+            WHEN v_due_at <= p_now AND l.group_id IS NULL AND p_policies IS NULL THEN 'awaits_group'
             WHEN l.has_stream AND EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id)) THEN 'stream_blocked'
+            WHEN v_due_at > p_now THEN 'scheduled'
+            WHEN v_gate.is_duplicate THEN 'duplicate'
             ELSE 'due' END;
         run_id := coalesce(v_run.run_id, CASE WHEN decision IN ('due', 'stream_blocked', 'duplicate', 'run_paused')
                                               THEN v_gate.run_id END);
@@ -254,7 +260,6 @@ BEGIN
             WHEN l.is_muted AND (decision = 'awaits_build' OR {{decision_kinds}} ->> decision = 'needs_person') THEN 'set_aside'
             WHEN decision = 'in_flight' AND next_recovery_at IS NOT NULL AND p_is_enabled THEN 'automatic'
             WHEN decision = 'run_paused' AND v_run.has_paused_itself
-                 OR decision = 'awaits_handler' AND l.dead_lettered_at <= p_now - {{max_wait}}
                  OR decision = 'awaits_build' AND l.fixed_at <= p_now - {{max_wait}} THEN 'needs_person'
             ELSE {{decision_kinds}} ->> decision END;
         RETURN NEXT;

@@ -38,13 +38,18 @@ $$;
 --
 -- p_class, p_code: '' if the error has none, and NULL if it has not been parsed.
 -- p_is_lost: the task has raised no error. A policy with the mode 'repeat' then matches whatever error it selects.
+-- retries_after_deploy: the policy has that field, and it covers this source and cause.
 -- awaits_error: whether this policy matches depends on the unparsed error.
 CREATE FUNCTION deadletters_choose_policy(
     p_source text, p_type text, p_cause text, p_reason integer, p_class text, p_code text, p_is_lost boolean, p_policies jsonb
 ) RETURNS TABLE (
-    policy_id bigint, mode text, is_default boolean, max_recoveries integer, first_delay_seconds integer, awaits_error boolean
+    policy_id bigint, mode text, is_default boolean, max_recoveries integer, first_delay_seconds integer,
+    retries_after_deploy boolean, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
-    SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds, error.matches IS NULL
+    SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds,
+           p.retries_after_deploy AND (p.cause <> '' OR p_cause IN ({{ordinary_causes}}))
+           AND (p.source <> '' OR p_source IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')),
+           error.matches IS NULL
       FROM deadletters_get_policies(p_policies) p
      CROSS JOIN LATERAL (
            SELECT p.mode = 'repeat' AND p_is_lost
@@ -61,18 +66,18 @@ $$;
 --
 -- awaits_handler: the letter had no handler, and is sent once there is one. A manual policy that a person has added
 --     prevents that.
--- max_recoveries, first_delay_seconds: NULL if nothing but a person or a fix sends the letter.
+-- max_recoveries, first_delay_seconds: NULL if nothing but a person or a deploy sends the letter.
 CREATE FUNCTION deadletters_evaluate_policy(
     p_source text, p_type text, p_cause text, p_reason integer, p_source_reason text, p_class text, p_code text, p_policies jsonb
 ) RETURNS TABLE (
     policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
-    first_delay_seconds integer, awaits_error boolean
+    first_delay_seconds integer, retries_after_deploy boolean, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN NOT p.awaits_error THEN p.policy_id END, CASE WHEN NOT p.awaits_error THEN p.mode END,
            sends.is_automatic, sends.awaits_handler,
            CASE WHEN sends.is_automatic THEN p.max_recoveries WHEN sends.awaits_handler THEN {{max_handler_recoveries}} END,
            CASE WHEN sends.is_automatic THEN p.first_delay_seconds WHEN sends.awaits_handler THEN 0 END,
-           p.awaits_error IS TRUE
+           (p.retries_after_deploy AND NOT p.awaits_error) IS TRUE, p.awaits_error IS TRUE
       FROM (SELECT) one_row
       LEFT JOIN deadletters_choose_policy(
            p_source, p_type, deadletters_get_cause(p_cause, p_reason, p_source_reason), p_reason, p_class, p_code,
@@ -87,7 +92,7 @@ $$;
 CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
     policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
-    first_delay_seconds integer, awaits_error boolean
+    first_delay_seconds integer, retries_after_deploy boolean, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_evaluate_policy(
            p_letter.source_table, p_letter.message_type, p_letter.cause, p_letter.failure_reason, p_letter.source_reason,

@@ -137,6 +137,8 @@ BEGIN
                          greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
                          + p.first_delay_seconds * interval '1 second' <= p_now
                          OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))
-                    ELSE p.is_automatic OR EXISTS (SELECT FROM deadletters_failure_groups g
-                                                    WHERE g.group_id = r.group_id AND g.fixed_in_generation = p_build) END);
+                    ELSE p.retries_after_deploy AND NOT deadletters_is_replaced(
+                             p_build, CASE WHEN l.origin IS NULL THEN '' ELSE l.source_table END)
+                         OR EXISTS (SELECT FROM deadletters_failure_groups g
+                                     WHERE g.group_id = r.group_id AND g.fixed_in_generation = p_build) END);
 END $$;

@@ -16,6 +16,7 @@ from deadletters.common.text import escape_controls
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.lifecycle.policies.decisions import LetterDecision
 from deadletters.models import Decision, DecisionKind
+from deadletters.models.recovery import DeployRetry
 from queues.db import fetch_all, uuid_array
 from queues.masking.text import mask_and_truncate
 
@@ -37,6 +38,9 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
     (Decision.LINKED_TASK, DecisionKind.NEEDS_PERSON): _(
         "No policy recovers the linked task “%(fact)s”, so add one, or recover manually."
     ),
+    (Decision.STREAM_BLOCKED, DecisionKind.AUTOMATIC): _(
+        "Recovery waits until an earlier letter of “%(fact)s” in the same stream is sent or given up."
+    ),
     (Decision.AWAITS_BUILD, DecisionKind.AUTOMATIC): _(
         "Automatic recovery waits until all workers run build “%(fact)s”."
     ),
@@ -48,7 +52,18 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
 """`fact` is the result of `_FACTS_SQL`."""
 
 _QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
-_NAMING = (Decision.LINKED_TASK, Decision.AWAITS_BUILD)
+_NAMING = (Decision.LINKED_TASK, Decision.AWAITS_BUILD, Decision.STREAM_BLOCKED)
+
+_MANUAL_SENTENCES = {
+    DeployRetry.ON: _("Deploy a fix or roll back, which sends the task once more, or else recover or give up."),
+    DeployRetry.NO_BUILD: _(
+        "No build is named, so a deploy does not send the task again: fix the cause and recover, or give up."
+    ),
+}
+_LIMIT_NOTES = {
+    DeployRetry.ON: _("Each deploy of a build on which the task has not failed sends it once more."),
+    DeployRetry.NO_BUILD: _("No build is named, so a deploy does not send the task again."),
+}
 
 _FACTS_SQL = """
 SELECT w.letter_id, w.decision, CASE
@@ -59,6 +74,9 @@ SELECT w.letter_id, w.decision, CASE
             SELECT skip_reason FROM deadletters_occurrences WHERE dead_letter_id = w.letter_id
              ORDER BY number DESC LIMIT 1)
        WHEN w.decision = 'linked_task' THEN (array_remove(deadletters_get_manual_links(w.letter_id), '*'))[1]
+       WHEN w.decision = 'stream_blocked' THEN (
+            SELECT message_type FROM wh_dead_letters
+             WHERE dead_letter_id = (SELECT deadletters_get_earlier_letter(w.letter_id)))
        WHEN w.decision = 'awaits_build' THEN (
             SELECT b.build
               FROM (SELECT * FROM wh_dead_letters WHERE dead_letter_id = w.letter_id LIMIT 1) l
@@ -109,14 +127,17 @@ def _describe(wait: LetterDecision, fact: str) -> str:
             "The run has paused itself because another failure might not come back as a letter, so check the "
             "consumer, then resume or stop the run."
         )
-    return _describe_policy(wait) or str(wait.decision.general_sentence)
+    if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
+        return str(_MANUAL_SENTENCES.get(wait.deploy_retry, Decision.MANUAL.general_sentence))
+    sentence = _describe_policy(wait) or str(wait.decision.general_sentence)
+    if wait.decision in (Decision.SCHEDULED, Decision.DUE, Decision.EXHAUSTED) and wait.deploy_retry in _LIMIT_NOTES:
+        return f"{sentence} {_LIMIT_NOTES[wait.deploy_retry]}"
+    return sentence
 
 
 def _describe_policy(wait: LetterDecision) -> str:
     """Return a sentence that names the policy and its limit, or "" if they do not explain the wait."""
     limit = wait.max_recoveries
-    if limit == 0 and wait.decision is Decision.EXHAUSTED:
-        return str(Decision.MANUAL.general_sentence)
     if not limit or wait.policy_name is None:
         return ""
     if wait.decision in (Decision.SCHEDULED, Decision.DUE):

@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 from django.urls import reverse
 
-from deadletters.models import Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus
+from deadletters.models import Disposition, FailureGroup, RecoveryStatus
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups.services import change_group
 from tests.support.failing_lines import EDITED, POSTCODE, RATE, format_error
@@ -13,13 +13,14 @@ from tests.support.grouping import get_letter_group
 from tests.support.html import select
 from tests.support.protocol import RemoteWorker
 from tests.support.scheduling import refreshed, scan, scheduled_letter_ids
+from tests.support.waiting import automate_imports
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture
 def fail():
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
+    automate_imports(first_delay_seconds=0)
     worker = RemoteWorker()
 
     def report(line, build="1", *, function="quote", is_grouped=True):

@@ -12,13 +12,14 @@ from django.utils import timezone
 from deadletters.alerts.services import check_rules
 from deadletters.contents.errors import codes, fingerprints
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, GroupFingerprint, RecoveryPolicy
+from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, GroupFingerprint
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.groups.services import change_group
 from tests.support.failing_lines import format_error
 from tests.support.grouping import get_letter_group
 from tests.support.locking import open_connection
 from tests.support.protocol import RemoteWorker
+from tests.support.waiting import automate_imports
 
 pytestmark = pytest.mark.django_db
 
@@ -29,7 +30,7 @@ UNKNOWN = "shop.UnknownProduct [{0}]: {0}"
 @pytest.fixture
 def fail():
     worker = RemoteWorker()
-    RecoveryPolicy.objects.filter(cause="imported").update(mode="recover", first_delay_seconds=0)
+    automate_imports(first_delay_seconds=0)
 
     def report(template, *values):
         return [worker.fail(id=uuid4().hex, error=format_error("ship", error=template.format(v))) for v in values]
