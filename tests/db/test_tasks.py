@@ -87,13 +87,13 @@ def test_periodic_tasks_use_registered_tasks_and_queues():
 
 def test_migrate_preserves_edited_defaults():
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES)
-    RecoveryPolicy.objects.filter(cause="terminal").update(max_recoveries=7)
-    RecoveryPolicy.objects.filter(cause="no_handler").delete()
+    RecoveryPolicy.objects.filter(name="throttled").update(max_recoveries=7)
+    RecoveryPolicy.objects.filter(name="transport failed").delete()
     PeriodicTask.objects.filter(task="deadletters.recover_due").update(enabled=False)
 
     call_command("migrate", verbosity=0)
 
-    assert RecoveryPolicy.objects.get(cause="terminal").max_recoveries == 7
+    assert RecoveryPolicy.objects.get(name="throttled").max_recoveries == 7
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES) - 1
     assert not PeriodicTask.objects.get(task="deadletters.recover_due").enabled
 

@@ -6,7 +6,15 @@ from typing import Any
 from django.db.models import DateTimeField, F, JSONField
 from django.db.models.expressions import RawSQL
 
-from deadletters.models import DeadLetter, Occurrence, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryToken
+from deadletters.models import (
+    DeadLetter,
+    Generation,
+    Occurrence,
+    RecoveryItem,
+    RecoveryPolicy,
+    RecoveryRun,
+    RecoveryToken,
+)
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.sources import INBOX, SOURCES
@@ -25,8 +33,8 @@ CASE WHEN origin ? 'imported_at'
 
 
 def pass_time(duration: timedelta) -> None:
-    """Move the times of runs and letters into the past."""
-    for model in (RecoveryRun, RecoveryItem, RecoveryToken, Occurrence, DeadLetter):
+    """Move the times of runs, letters and builds into the past."""
+    for model in (RecoveryRun, RecoveryItem, RecoveryToken, Occurrence, DeadLetter, Generation):
         values: dict[str, Any] = {
             field.name: F(field.name) - duration for field in model._meta.fields if isinstance(field, DateTimeField)
         }
@@ -58,8 +66,10 @@ def create_policy(**fields: Any) -> RecoveryPolicy:
 
 
 def automate_imports(**fields: Any) -> RecoveryPolicy:
-    """Create an automatic policy for the ordinary failures of every connector."""
-    return RecoveryPolicy.objects.create(name="imported", cause="imported", position=1_000, **fields)
+    """Create or change an automatic policy, below all others, for the ordinary failures of every connector."""
+    return RecoveryPolicy.objects.update_or_create(name="imported", cause="imported", is_default=True, defaults=fields)[
+        0
+    ]
 
 
 def run_schedule(after: timedelta = timedelta()) -> None:

@@ -235,6 +235,7 @@ def create_history() -> int:
     # Otherwise the schedule would recover most of the history as soon as the demo starts.
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
     scheduled.update(next_recovery_at=Now() + timedelta(hours=6))
+    Generation.objects.update(next_scan_at=Now() + timedelta(hours=6))
     update_groups()
     update_index()
     return DeadLetter.objects.count()

@@ -9,12 +9,13 @@ from django.core.management import CommandError
 from django.db import connection
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, Disposition, Erasure, FailureGroup, RecoveryPolicy, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, Erasure, FailureGroup, RecoveryStatus
 from deadletters.triage.groups import refingerprint, rollup
 from queues.db import execute, fetch_value
 from tests.support.factories import create_letter
 from tests.support.grouping import get_letter_group
 from tests.support.protocol import RemoteWorker
+from tests.support.waiting import automate_imports
 
 pytestmark = pytest.mark.django_db
 
@@ -37,7 +38,7 @@ def migrate():
 
 def add_letter(origin=None, **fields):
     """Import a letter that a policy would send, and change its stored values."""
-    RecoveryPolicy.objects.update(mode="recover", first_delay_seconds=0)
+    automate_imports(first_delay_seconds=0)
     letter = RemoteWorker().fail()
     DeadLetter.objects.filter(pk=letter.pk).update(origin=letter.origin | (origin or {}), **fields)
     return letter

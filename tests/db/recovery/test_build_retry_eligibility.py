@@ -60,7 +60,7 @@ def test_build_retry_follows_the_policy_for_the_type(group):
     RecoveryPolicy.objects.create(message_type="shop.*", mode="manual")
     assert not is_retried(group)
 
-    RecoveryPolicy.objects.create(message_type=TYPE, source="wh_inbox", position=-1)
+    RecoveryPolicy.objects.create(message_type=TYPE, source="wh_inbox", position=-1, retries_after_deploy=True)
     assert is_retried(group)
 
 
@@ -153,11 +153,11 @@ def test_eligibility_by_group_state(group, fields, transient, terminal):
     }
 
 
-def test_letter_with_a_manual_policy_is_ineligible(group):
+def test_letter_whose_policy_does_not_retry_is_ineligible(group):
     create_group_letter()
     assert is_retried(group)
 
-    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(mode="manual")
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(retries_after_deploy=False)
     assert not is_retried(group)
 
 

@@ -31,7 +31,7 @@ from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 from tests.support.waiting import settle
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 
 def test_due_letters_are_recovered_in_one_run(handlers):
@@ -72,8 +72,7 @@ def test_letters_that_are_not_due_are_not_scanned(fields):
 @pytest.mark.parametrize(
     ("fields", "status", "disposition"),
     [
-        ({"failure_reason": 4}, 2, 0),
-        ({"failure_reason": 8, "recovery_attempts": 3}, 2, 0),
+        ({"failure_reason": 8, "recovery_attempts": 10}, 2, 0),
         ({"recovery_attempts": 1}, 2, 0),
         ({"operator_disposition": Disposition.HOLD_INDEFINITELY}, 2, 2),
         ({"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED}, 4, 3),
@@ -84,7 +83,6 @@ def test_letters_that_are_not_due_are_not_scanned(fields):
         ({"cause": None, "failure_reason": 6}, 0, 0),
     ],
     ids=[
-        "not valid",
         "throttled, exhausted",
         "any, exhausted",
         "operator hold",

@@ -387,6 +387,7 @@ def test_upgrade_leaves_only_an_unfinished_rollout_undeployed():
         Generation.objects.filter(build=build).update(first_seen_at=Now() - timedelta(days=age))
     Generation.objects.filter(build="1.0").update(last_seen_at=Now() - timedelta(days=1))
     Generation.objects.update(deployed_at=None)
+    execute("ALTER TABLE deadletters_generations ADD retries_started_at timestamptz, ADD retries_ended_at timestamptz")
 
     execute(import_module("deadletters.migrations.0051_rollouts_and_visibility_timeouts").MARK_DEPLOYED)
 

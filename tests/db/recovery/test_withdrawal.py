@@ -189,7 +189,7 @@ def test_finished_run_withdraws_the_messages_of_its_timed_out_items(work, operat
 
 def test_stopped_build_retry_is_not_used_up(operator):
     RecoveryPolicy.objects.create(
-        name="Billing", source="billing", cause="imported", mode="recover", max_recoveries=1, first_delay_seconds=0
+        name="Billing", source="billing", max_recoveries=1, first_delay_seconds=0, retries_after_deploy=True
     )
     letter = RemoteWorker().fail()
     apply_event([letter.pk], Event.HOLD, Decision.EXHAUSTED)

@@ -143,7 +143,7 @@ def test_recovery_waits_for_the_workers_of_its_broker(worker, colleague):
 
 def test_build_retry_is_claimed_only_by_its_build(worker, colleague):
     colleague.beat(build="v2")
-    RecoveryPolicy.objects.update(mode="recover")
+    RecoveryPolicy.objects.create(name="deploys", source="billing", mode="manual", retries_after_deploy=True)
     letter = worker.fail()
     run = create_run([letter], kind=RunKind.BUILD_RETRY, generation="v2", state="running", starts_at=Now())
     request = f'[{{"dead_letter_id": "{letter.pk}", "run_id": "{run.pk}"}}]'

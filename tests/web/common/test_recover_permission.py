@@ -69,12 +69,12 @@ def retry_destination(_api, page, _tmp_path):
 
 
 def delete_policy_in_admin(_api, page, _tmp_path):
-    policy = RecoveryPolicy.objects.get(name="validation error")  # The fallback policy is automatic.
+    policy = RecoveryPolicy.objects.get(name="throttled")
     return lambda: page.post(admin_url(RecoveryPolicy, "delete", policy.pk), {"post": "yes"})
 
 
 def delete_policy_on_page(_api, page, _tmp_path):
-    return lambda: page.post(get_url("policy_delete", RecoveryPolicy.objects.get(name="validation error")))
+    return lambda: page.post(get_url("policy_delete", RecoveryPolicy.objects.get(name="throttled")))
 
 
 @pytest.mark.sweep

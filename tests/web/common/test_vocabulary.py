@@ -126,7 +126,7 @@ def open_run_list(client, letters):
 
 
 def open_policy_pages(client, letters):
-    policy = RecoveryPolicy.objects.get(cause="no_handler")
+    policy = RecoveryPolicy.objects.get(name="any other reason")
     return [
         policy_forms.post(client, get_url("policy_add"), message_type="shop.*"),
         client.get(get_url("policy_edit", policy)),

@@ -16,7 +16,6 @@ from deadletters.models import (
     DeadLetter,
     Decision,
     FailureGroup,
-    RecoveryPolicy,
     RecoveryRun,
     RecoveryStatus,
     RunKind,
@@ -343,7 +342,7 @@ def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, 
 
 @pytest.mark.parametrize("error", [Terminal, ConnectorError, NotReady])
 def test_policy_sends_an_undeliverable_recovery_again_but_not_a_refused_one(memory, operator, error):
-    RecoveryPolicy.objects.update(mode="recover", max_recoveries=3)
+    automate_imports(max_recoveries=3)
     memory.error = error("refused")
     letter = recover_and_drain(memory.add(), operator)
     for _ in range(3):

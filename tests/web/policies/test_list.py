@@ -178,7 +178,7 @@ def test_defaults_do_not_move(client):
     create("ours")
     before = list(RecoveryPolicy.objects.all())
 
-    move(client, "terminal error", "up")
+    move(client, "transport failed", "up")
     move(client, "ours", "down")
 
     assert list(RecoveryPolicy.objects.all()) == before

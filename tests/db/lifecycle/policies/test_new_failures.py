@@ -92,7 +92,10 @@ EVERY_WAY = pytest.mark.parametrize("fail", [*REPEATABLE, fail_on_receipt])
 
 
 def set_policies(recoveries, delay=0):
-    RecoveryPolicy.objects.update(mode="recover", max_recoveries=recoveries, first_delay_seconds=delay)
+    """Replace the policies with an automatic one for each cause."""
+    RecoveryPolicy.objects.all().delete()
+    for cause in Cause:
+        RecoveryPolicy.objects.create(name=cause, cause=cause, max_recoveries=recoveries, first_delay_seconds=delay)
 
 
 def create_letter_by(fail, message_id=None):

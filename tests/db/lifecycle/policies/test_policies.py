@@ -11,7 +11,7 @@ from deadletters.triage.groups import rollup
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.factories import NOON, create_letter
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 LATER, EARLIER = NOON + timedelta(hours=2), NOON - timedelta(hours=2)
 
@@ -34,8 +34,7 @@ def decide_letter(*, reschedule=False, **fields):
         ({"recovery_attempts": 1}, "exhausted", None),
         ({"recovery_attempts": 1, "muted_until": LATER}, "muted", LATER),
         ({"recovery_attempts": 1, "decided_at": NOON}, "exhausted", None),
-        ({"recovery_attempts": 3, "failure_reason": FailureReason.THROTTLED}, "exhausted", None),
-        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "exhausted", None),
+        ({"recovery_attempts": 10, "failure_reason": FailureReason.THROTTLED}, "exhausted", None),
         ({"failure_reason": 77}, "due", EARLIER),
         ({"cause": "of_the_future"}, "manual", None),
         ({"cause": "no_handler", "next_recovery_at": None}, "awaits_handler", None),

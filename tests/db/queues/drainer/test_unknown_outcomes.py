@@ -72,7 +72,7 @@ def count_warned():
 
 @pytest.mark.parametrize("states", [*INTERRUPTIONS, pytest.param([State.IDLE], id="stale_journal")])
 def test_interrupted_handler_gets_a_warning_and_unstarted_messages_run(crash, states):
-    RecoveryPolicy.objects.exclude(cause="").update(mode="recover")
+    RecoveryPolicy.objects.create(name="lost workers", cause="worker_lost")
     calls = []
     handles("test.N", atomic=False, max_attempts=1)(lambda message: calls.append(message.payload))
     for number in range(4):

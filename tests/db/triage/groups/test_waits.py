@@ -138,11 +138,10 @@ def test_fix_needs_a_person_a_day_after_it_was_marked_unless_the_group_is_muted(
     assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
 
 
-def test_missing_handler_needs_a_person_a_day_after_the_failure_unless_the_group_is_muted():
+def test_missing_handler_needs_a_person_unless_the_group_is_muted():
     create_letter(cause="no_handler", dead_lettered_at=NOON)
     refingerprint.update_groups()
-    assert classify(now=NOON + timedelta(hours=23)) == {"awaits_handler": AUTOMATIC}
-    assert classify(now=NOON + timedelta(hours=24)) == {"awaits_handler": PERSON}
+    assert classify(now=NOON) == {"awaits_handler": PERSON}
 
     FailureGroup.objects.update(muted_until=TOMORROW)
     assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
