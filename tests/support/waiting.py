@@ -67,9 +67,8 @@ def create_policy(**fields: Any) -> RecoveryPolicy:
 
 def automate_imports(**fields: Any) -> RecoveryPolicy:
     """Create or change an automatic policy, below all others, for the ordinary failures of every connector."""
-    return RecoveryPolicy.objects.update_or_create(name="imported", cause="imported", is_default=True, defaults=fields)[
-        0
-    ]
+    selectors = {"name": "imported", "cause": "imported", "is_default": True}
+    return RecoveryPolicy.objects.update_or_create(**selectors, defaults=fields)[0]
 
 
 def run_schedule(after: timedelta = timedelta()) -> None:

@@ -281,6 +281,7 @@ def _get_status(run: RecoveryRun) -> dict[str, Any]:
     progress = Progress.for_run(run, counts, canary=plan.canary if plan else 0)
     is_build_missing = (
         run.kind == RunKind.BUILD_RETRY
+        and not run.generation_source
         and progress.waiting + progress.in_flight > 0
         and all(build.name != run.generation for build in heartbeat.get_live_builds())
     )

@@ -15,6 +15,7 @@ from deadletters.models.recovery import DeployRetry
 from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.services import change_letter
 from queues import Terminal, append_event, handles, send
 from queues.conf import UNVERSIONED
@@ -29,7 +30,6 @@ from tests.support.claims import report_worker
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.failing_tasks import DIED, RAISED, ShopWorker, add_policy, get_decision
-from tests.support.scheduling import refreshed
 from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule
 
 pytestmark = pytest.mark.django_db
@@ -251,11 +251,11 @@ def test_retry_that_is_queued_for_a_replaced_build_moves_to_the_running_one(brok
 def test_held_letter_gets_its_retry_when_it_is_released(broken_shop, operator):
     broken_shop.order()
     letter = DeadLetter.objects.get()
-    change_letter(letter.pk, user=operator, action="hold", row_version=letter.row_version)
+    change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
     broken_shop.deploy("1.0")
     assert count_statuses() == {HELD: 1}
 
-    change_letter(letter.pk, user=operator, action="release", row_version=refreshed(letter).row_version)
+    change_letter(dead_letter_id=letter.pk, user=operator, action="release")
     broken_shop.wait()
 
     assert count_statuses() == {RECOVERED: 1}
@@ -307,6 +307,7 @@ def test_letter_in_its_first_delay_names_the_held_letter_in_its_way():
     pay = create_letter(message_type="shop.Pay", stream_id=stream, dead_lettered_at=now - MINUTE, **held)
     outage = {"failure_reason": FailureReason.THROTTLED, "next_recovery_at": now + MINUTE}
     ship = create_letter(message_type="shop.Ship", stream_id=stream, dead_lettered_at=now, **outage)
+    update_groups()
 
     wait = get_wait(ship, now=now)
 
