@@ -38,7 +38,7 @@ from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
 from tests.support.scheduling import create_due_letter
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 
 def test_roll_up_creates_groups():

@@ -20,7 +20,7 @@ from tests.support.runs import dead_letter_messages, drain_inbox
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 from tests.support.waiting import create_policy, settle
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 
 @pytest.mark.slow

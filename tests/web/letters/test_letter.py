@@ -18,7 +18,7 @@ from tests.support.html import HTMX, get_text, select, select_one
 from tests.support.scheduling import create_grouped_letter
 from tests.support.urls import get_url
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 TRACEBACK = """shop.errors.Declined: no funds
 Traceback (most recent call last):

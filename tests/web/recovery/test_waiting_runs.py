@@ -26,7 +26,7 @@ from tests.support.scheduling import scan
 from tests.support.urls import get_url
 from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 START_FORM = "form[action$='/start']"
 

@@ -16,7 +16,7 @@ from tests.support.html import get_links, get_text, select, select_one
 from tests.support.overview import OVERVIEW, count_listed_letters, get_section, get_section_value
 from tests.web.common.test_health import run_scheduled
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 
 @pytest.mark.parametrize(("manual", "counts"), [(1, ["1", "5"]), (3, ["2+", "2+"])])

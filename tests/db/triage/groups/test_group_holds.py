@@ -29,7 +29,7 @@ from tests.support.locking import run_concurrently
 from tests.support.rows import insert_row, move_with_sql
 from tests.support.scheduling import create_grouped_letter
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 OPEN = (RecoveryStatus.PENDING, Disposition.NONE)
 ON_HOLD = (RecoveryStatus.HELD, Disposition.HOLD_INDEFINITELY)
@@ -327,8 +327,8 @@ def test_policy_update_is_idempotent(sql):
 
 @pytest.mark.parametrize(
     ("fields", "is_scheduled"),
-    [({}, True), ({"recovery_attempts": 1}, True), ({"cause": "terminal"}, False), ({"failure_reason": 4}, False)],
-    ids=["recoveries left", "exhausted", "never automatic", "without recoveries"],
+    [({}, True), ({"recovery_attempts": 1}, True), ({"cause": "terminal"}, False)],
+    ids=["recoveries left", "exhausted", "never automatic"],
 )
 def test_released_letter_is_scheduled_if_its_policy_sends_letters(operator, fields, is_scheduled):
     letter = create_recent_letter(

@@ -25,7 +25,7 @@ from queues.db import execute, fetch_value
 from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.protocol import RemoteWorker
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 TOMORROW = timezone.now() + timedelta(days=1)
 PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)

@@ -18,7 +18,7 @@ from deadletters.triage.letters.queries.sentences import describe_waits
 from tests.support.factories import create_letter, create_user
 from tests.support.protocol import RemoteWorker, acknowledgement
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 TOMORROW = timezone.now() + timedelta(days=1)
 
