@@ -138,6 +138,7 @@ def test_letter_does_not_wait_for_a_run_that_will_skip_it(held, operator):
     assert get_wait(held, now=timezone.now()).decision == held.hold_reason
 
 
+@pytest.mark.usefixtures("automatic_default")
 def test_policy_does_not_give_up_a_letter_that_no_worker_has_claimed(shop):
     RecoveryPolicy.objects.update(max_recoveries=1)
     dead_letter_messages(1)

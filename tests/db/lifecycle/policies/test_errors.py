@@ -92,6 +92,7 @@ def test_errors_that_share_a_batch_and_a_fingerprint_follow_their_own_policies(i
     }
 
 
+@pytest.mark.usefixtures("automatic_default")
 def test_unparsed_letter_waits_only_if_an_error_policy_could_apply():
     opt_out(message_type="shop.*", error_class=DECLINED)
     declined, other_error = create_due_letter(error=DECLINED), create_due_letter()

@@ -129,6 +129,7 @@ def test_letters_that_are_imported_together_get_their_own_decisions():
     assert [letter for letter in letters if letter.recovery_status == RecoveryStatus.HELD] == [letters[4]]
 
 
+@pytest.mark.usefixtures("automatic_default")
 def test_changing_a_scope_updates_the_letters_of_the_old_and_the_new_one():
     before = opt_out("mail.*")
     after = RecoveryPolicy.objects.get(pk=before.pk)
