@@ -166,7 +166,8 @@ def _start(run: RecoveryRun, plan: Plan) -> None:
 
 
 def _is_fix(run: RecoveryRun) -> bool:
-    return FailureGroup.objects.filter(pk=run.group_id, state="fixed", fixed_in_generation=run.generation).exists()
+    fixed = FailureGroup.objects.filter(state="fixed", fixed_in_generation=run.generation)
+    return run.group_id is not None and fixed.filter(pk=run.group_id).exists()
 
 
 def _may_automate(run: RecoveryRun) -> bool:
