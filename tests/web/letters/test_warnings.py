@@ -134,7 +134,7 @@ def test_only_a_letter_without_warnings_is_recovered_automatically(memory, opera
     assert (
         get_wait(letter, now=timezone.now()).decision not in (Decision.HAS_WARNINGS, Decision.IN_FLIGHT)
     ) == is_automatic
-    assert bool(build_retries.build_retry_groups("b-2", None, 10)[0]) == is_automatic
+    assert bool(build_retries.build_retry_fixed_groups("b-2", "", 10)) == is_automatic
     DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))
     scan()
     assert is_sent() == is_automatic

@@ -183,6 +183,7 @@ def test_repeated_failure_follows_operators_before_the_policy(fail, on_letter, o
     ("on_group", "outcome"), [({**HOLD, "held_at": timezone.now()}, "group_held"), (MUTES["time"], "muted")]
 )
 def test_scheduled_recovery_checks_the_group_when_it_sends(on_group, outcome, sql):
+    set_policies(1)
     letter = create_letter_by(fail_in_drainer)
     FailureGroup.objects.update(**on_group)
 
