@@ -50,6 +50,7 @@ from deadletters.models import (
     RemoteSource,
     RunKind,
     RunState,
+    SourceCount,
     SourceToken,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
@@ -66,6 +67,8 @@ from queues.masking.text import mask_text
 from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
+MAX_PER_SOURCE = 100
+"""If more than MAX_FINDINGS groups match, each source gets this many besides, so that a storm cannot hide it."""
 MAX_NAMES = 3
 EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
@@ -140,7 +143,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
     counts = GroupCount.objects.filter(recovery_status=RecoveryStatus.HELD, n__gt=0)
     with_old = counts.alias(reason=Subquery(old.values("hold_reason")[:1])).filter(reason__isnull=False)
     group_ids = GroupFingerprint.objects.filter(fingerprint__in=with_old.values("fingerprint")).values("group")
-    groups = list(_get_groups(rule, now).filter(pk__in=group_ids)[:MAX_FINDINGS])
+    groups = _take_groups(rule, _get_groups(rule, now).filter(pk__in=group_ids))
     waits = count_waits([group.pk for group in groups], source=rule.source, prefix=rule.message_type, now=now)
     label = f"Held, and older than {rule.minutes:,} min"
     for group in groups:
@@ -318,9 +321,22 @@ def _is_covered(rule: AlertRule, source: str, name: str) -> bool:
     return (source, name) != (OUTBOX, ALERT_MESSAGE_TYPE) and matches_type(rule, name)
 
 
+def _take_groups(rule: AlertRule, matching: QuerySet[FailureGroup]) -> list[Any]:
+    """Return the first groups that match, with the first of each source if there are too many."""
+    groups = list(matching[:MAX_FINDINGS])
+    if len(groups) < MAX_FINDINGS:
+        return groups
+    counts = SourceCount.objects.filter(n__gt=0)
+    for source in [rule.source] if rule.source else counts.values_list("source_table", flat=True).distinct():
+        in_source = GroupCount.objects.filter(source_table=source, n__gt=0).values("fingerprint")
+        group_ids = GroupFingerprint.objects.filter(fingerprint__in=in_source).values("group")
+        groups += matching.filter(pk__in=group_ids)[:MAX_PER_SOURCE]
+    return list(dict.fromkeys(groups))
+
+
 def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[tuple[Any, list[GroupType]]]:
     """Yield the groups that have letters of the rule's source and type, with those types."""
-    groups = list(matching[:MAX_FINDINGS])
+    groups = _take_groups(rule, matching)
     types = group_types.list_types([group.pk for group in groups], prefix=rule.message_type, source=rule.source)
     for group in groups:
         if matching_types := [each for each in types[group.pk] if _is_covered(rule, each.source, each.name)]:
