@@ -47,6 +47,7 @@ MAX_EMPTY_DRAINS = 10
 """After this many drains in a row have found nothing, the process is working through a backlog of wake-ups."""
 MERGE_SECONDS = 0.25
 """For this long after a poll, or a drain of such a backlog, further wake-ups are merged into a single later one."""
+BEAT_CHECK_SECONDS = 30
 
 _empty_drains: Counter[str] = Counter()
 _last_times: dict[str, float] = {}
@@ -112,9 +113,14 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
 
 
 @queues_task(name=schedule.TICK_TASK)
-def tick(task: Task) -> None:
-    """Wake the sources that have due messages, and run the periodic work that is due. Beat sends this task."""
-    if task.request.called_directly or _get_age("tick") >= periodic.TICK_PRECISION.total_seconds():
+def tick(task: Task, is_from_worker: bool = False) -> None:
+    """Wake the sources that have due messages, and run the periodic work that is due.
+
+    Beat sends this task. If beat stops, workers do, so that messages are retried and an alert can report it.
+    """
+    if is_from_worker:
+        periodic.record_stand_in()
+    elif task.request.called_directly or _get_age("tick") >= periodic.TICK_PRECISION.total_seconds():
         periodic.record_tick()
         _last_times["tick"] = time.monotonic()
     poll_or_merge(task)
@@ -183,12 +189,13 @@ def create_partitions(**_: Any) -> None:
 def start_watching(sender: Any, **_: Any) -> None:
     """Start a thread in the worker's main process, for the duties that a tick on another worker cannot take over."""
     celery_queues = set(sender.app.amqp.queues.consume_from)
-    if sources := _get_sources(celery_queues):
-        periodic.start_thread(partial(_watch, sources, receives_ticks=schedule.get_tick().queue in celery_queues))
+    sources, receives_ticks = _get_sources(celery_queues), schedule.get_tick().queue in celery_queues
+    if sources or receives_ticks:
+        periodic.start_thread(partial(_watch, sources, receives_ticks=receives_ticks))
 
 
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
-    is_starting = True
+    is_starting, check_beat_at = bool(sources), time.monotonic() + BEAT_CHECK_SECONDS
     while not shutdown.is_requested():
         try:
             if is_starting:
@@ -200,11 +207,20 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
             recover_crashed_drains()  # The journals are on this host.
             if not receives_ticks:  # The worker that does may be stopped, or may not exist.
                 polling.wake_due_sources(sources)
+            elif time.monotonic() >= check_beat_at and not _stand_in_for_beat():
+                check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
         except Exception as error:
             _report_failure(error)
         if receives_ticks:
             connection.close()  # It is rarely needed.
         time.sleep(conf().poll_interval_seconds)
+
+
+def _stand_in_for_beat() -> bool:
+    """Send a tick if beat's are late, and return whether they are."""
+    if is_late := periodic.is_tick_late():
+        wakeups.send(wakeups.Wakeup(task=schedule.TICK_TASK, role=schedule.get_tick().role, args=(True,)))
+    return is_late
 
 
 def cleanup() -> None:

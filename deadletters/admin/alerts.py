@@ -24,7 +24,8 @@ from deadletters.triage.letters.queries.sources import get_source_choices
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
 KINDS_BY_FIELD = {
-    "scope": (),  # No condition needs a value, because it has a default.
+    "scope": (),  # No condition needs these two, because they have defaults.
+    "outage_minutes": (),
     "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
     "threshold": (AlertKind.SPIKE,),
 }
@@ -94,8 +95,12 @@ class AlertRuleAdmin(AuditedAdmin):
 
     def save_model(self, request: HttpRequest, obj: AlertRule, form: Any, change: bool) -> None:
         super().save_model(request, obj, form, change)
-        if change and "channel" in form.changed_data:  # The new channel has yet to hear who is needed.
-            obj.incidents.update(named_tasks=[])
+        if (
+            change and "channel" in form.changed_data and obj.kind == AlertKind.INCIDENT
+        ):  # The new channel has yet to hear who is needed.
+            obj.incidents.update(named_tasks=[], overdue_tasks=[], paged_queue="")
+            obj.stalls.all().delete()
+            obj.alerts.all().delete()
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST in request.POST:

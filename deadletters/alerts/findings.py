@@ -1,8 +1,9 @@
-"""What a rule has found, and the notification that says so. Each begins with what the reader must do."""
+"""What a rule has found, and the notification that says so. Each begins with who has the work now."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from hashlib import sha256
 
 from deadletters.alerts.channels import Notification
@@ -12,7 +13,15 @@ from deadletters.models import AlertRule
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
+RETRYING = "Retrying automatically"
+BLOCKED = "Waiting for an earlier letter"
+SET_ASIDE = "Set aside"
+MOVING = "Moving again"
+RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
+"""Only for work that is finished."""
+WITHOUT_PERSON = (RETRYING, BLOCKED, SET_ASIDE, MOVING, RESOLVED, NO_ACTION)
+"""The actions that ask nothing of the reader. A summary takes the first that any of its findings has."""
 MAX_SEPARATE = 5
 """If one check of a rule has more findings of one topic, it sends a summary instead."""
 MAX_TITLE_LENGTH = 200
@@ -25,11 +34,13 @@ class Finding:
     """Something to notify about. `key` identifies it from one check to the next, and `path` is its page.
 
     Attributes:
-        action: What the reader must do, unless there are `waits`.
+        action: What the reader must do, or one of WITHOUT_PERSON. It is not shown if there are `waits`.
         waits: The tasks whose letters need a person, each with the sentence that says why. Both are masked.
         sample: An error message.
         topic: A summary counts the findings with this noun phrase.
         counts: Numbers of letters by what has become of them, which a summary adds up.
+        retry_at: With RETRYING, when a retry is due, if that is known.
+        calls_at: With RETRYING, when the rule asks for action if the work is unfinished.
         is_success: Everything has been recovered. For a pager, this resolves `key`.
     """
 
@@ -43,6 +54,8 @@ class Finding:
     sources: Sequence[str] = ()
     topic: str = "alerts"
     counts: Mapping[str, int] = field(default_factory=dict)
+    retry_at: datetime | None = None
+    calls_at: datetime | None = None
     is_success: bool = False
 
 
@@ -61,15 +74,18 @@ def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
 
 def _combine(findings: Sequence[Finding], path: str) -> Finding:
     lines = [*(each.summary for each in findings[:MAX_SEPARATE]), "…"]
+    actions = {each.action for each in findings}
     if counts := sum((Counter(each.counts) for each in findings), Counter[str]()):
         lines.insert(0, f"{format_letters(counts.total())}: {format_counts(counts)}.")
     return Finding(
         key="",
-        action=findings[0].action,
+        action=next((action for action in WITHOUT_PERSON if action in actions), findings[0].action),
         waits={task: sentence for each in findings for task, sentence in each.waits.items()},
         summary=f"{len(findings):,} {findings[0].topic}",
         detail="\n".join(lines),
         path=path,
+        retry_at=min((each.retry_at for each in findings if each.retry_at), default=None),
+        calls_at=min((each.calls_at for each in findings if each.calls_at), default=None),
         is_success=all(each.is_success for each in findings),
     )
 
@@ -80,6 +96,8 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     if finding.waits:
         title, reasons = _describe_waits(finding.waits)
         lines[:0] = [finding.summary, *reasons]
+    elif finding.action == RETRYING:
+        lines.insert(0, _describe_retry(finding))
     text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
     footer = f"Rule: {rule.name}"
     if sources := [SHORT_NAMES.get(table, table) for table in ([rule.source] if rule.source else finding.sources)]:
@@ -91,9 +109,18 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
         body=f"{text}\n\n{footer}".strip(),
         link=f"{conf().base_url.rstrip('/')}{finding.path}" if finding.path else "",
         key=f"deadletters-{key}",
-        needs_person=bool(finding.waits) or finding.action != NO_ACTION,
+        needs_person=bool(finding.waits) or finding.action not in WITHOUT_PERSON,
         is_success=finding.is_success,
     )
+
+
+def _describe_retry(finding: Finding) -> str:
+    sentences = []
+    if finding.retry_at:
+        sentences.append(f"A retry is due at {format_time(finding.retry_at)}.")
+    if finding.calls_at:
+        sentences.append(f"Work that is unfinished at {format_time(finding.calls_at)} needs a person.")
+    return " ".join(sentences)
 
 
 def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
@@ -108,6 +135,10 @@ def _describe_waits(waits: Mapping[str, str]) -> tuple[str, list[str]]:
     first, *others = waits
     named = f"{first} and {len(others):,} more" if others else first
     return f"Action needed for {named}", [f"For {', '.join(tasks)}. {each}" for each, tasks in by_sentence.items()]
+
+
+def format_time(value: datetime) -> str:
+    return f"{value.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def format_letters(count: int) -> str:

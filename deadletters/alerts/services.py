@@ -10,20 +10,23 @@ from django.utils import translation
 
 from deadletters.alerts import channels
 from deadletters.alerts.channels import Notification
-from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source
+from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
 from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.alerts.findings import NO_ACTION, Finding, build_notification, summarize
+from deadletters.alerts.findings import MOVING, NO_ACTION, RESOLVED, Finding, build_notification, summarize
 from deadletters.alerts.incidents.announcements import check_incidents
+from deadletters.alerts.stalls.announcements import check_stalls, finish_stalls, list_paged_lanes
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.logs import get_logger
 from queues.store.controls import database_now
+from queues.upkeep import periodic
 
 log = get_logger(__name__)
 
 CHECK_INTERVAL_SECONDS = 30
+BEAT = "beat"
 REARM_AFTER = timedelta(minutes=15)
 """How long a condition must be false before it can alert again. This keeps a borderline value from flapping."""
 REARM_AFTER_BY_KIND: Mapping[str, timedelta] = {AlertKind.RUN_STOPPED: EVENT_WINDOW}
@@ -69,7 +72,9 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
 def _check_rule(rule: AlertRule, send: Sender) -> int:
     now, is_pager = database_now(), channels.is_pager(rule.channel)
     if rule.kind == AlertKind.INCIDENT:
-        findings = check_incidents(rule, now, is_pager=is_pager)
+        findings = [*_check_beat(rule, now), *check_stalls(rule, now, is_pager=is_pager)]
+        findings += check_incidents(rule, now, is_pager=is_pager, paged_lanes=list_paged_lanes(rule))
+        findings += finish_stalls(rule)
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
     if not is_pager:  # A summary has no key by which to resolve it.
@@ -77,6 +82,20 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
     for finding in findings:
         send(rule.channel, build_notification(rule, finding))
     return len(findings)
+
+
+def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
+    """Return the news that beat has stopped or runs again. It concerns the rules that cover a built-in queue."""
+    alert, path = rule.alerts.filter(key=BEAT), reverse("deadletters:worker_list")
+    if (rule.source and not is_queue(rule.source)) or periodic.is_beat_stopped() == alert.exists():
+        return []
+    if alert.delete()[0]:
+        return [Finding(key=BEAT, action=MOVING, summary="Celery beat is running again", path=path, is_success=True)]
+    rule.alerts.create(key=BEAT, last_seen_at=now)
+    detail = (
+        "Its ticks no longer reach the workers, which do the periodic work meanwhile. Your own schedules do not run."
+    )
+    return [Finding(key=BEAT, action="Start Celery beat", summary="It has stopped", detail=detail, path=path)]
 
 
 def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
@@ -93,7 +112,7 @@ def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[
 
     new = [replace(each, key=key, action=ACTIONS[rule.kind]) for key, each in findings.items() if key not in reported]
     Alert.objects.bulk_create(Alert(rule=rule, key=finding.key, last_seen_at=now) for finding in new)
-    return [*new, *(Finding(key=key, action=NO_ACTION, summary="It is over", is_success=True) for key in over)]
+    return [*new, *(Finding(key=key, action=RESOLVED, summary="It is over", is_success=True) for key in over)]
 
 
 def send_test(rule: AlertRule) -> None:

@@ -1,5 +1,6 @@
 """Alert rules, and what they have notified about."""
 
+from datetime import timedelta
 from uuid import uuid4
 
 from django.contrib.postgres.fields import ArrayField
@@ -60,6 +61,13 @@ class AlertRule(models.Model):
         validators=[MinValueValidator(1), MaxValueValidator(100_000)],
         help_text=_("For a spike, the number of letters of one group within the window."),
     )
+    outage_minutes = models.PositiveIntegerField(
+        "call a person after",
+        default=60,
+        db_default=60,
+        validators=[MinValueValidator(1), MaxValueValidator(525_600)],
+        help_text=_("The minutes that an incident or an outage gets to clear by itself. Retries go on."),
+    )
     channel_worked_at = models.DateTimeField(null=True, editable=False)  # When the channel last accepted an alert.
     is_enabled = models.BooleanField("enabled", default=True)
     created_at = models.DateTimeField(db_default=Now(), editable=False)
@@ -71,11 +79,16 @@ class AlertRule(models.Model):
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def patience(self) -> timedelta:
+        return timedelta(minutes=self.outage_minutes)
+
 
 class Alert(models.Model):
     """Records that a rule has notified about `key`, such as a group, so that it does not do so again.
 
-    The row is deleted once the condition has been false for a while, which rearms the rule.
+    The row is deleted once the condition has been false for a while, which rearms the rule. A rule about incidents
+    has a row while beat is stopped, and one for each queue whose page is open. `last_seen_at` is then the row's start.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -98,6 +111,9 @@ class Incident(models.Model):
         is_new_error: The rule's source and task had never failed in the group.
         regressed_at: The time of the group's latest regression that the rule has seen.
         named_tasks: The tasks that have been named as needing a person, and still do. Not masked.
+        overdue_tasks: Those for which a person has been called, although automation has their letters.
+        paged_queue: If a person has been called through the page of a stall, its source. See `alerts.stalls`.
+        announced_letters: The number of its letters when its start or its growth was last announced.
         due_at: When to read its letters again. None once it has ended and all of them are finished.
     """
 
@@ -111,6 +127,9 @@ class Incident(models.Model):
     is_announced = models.BooleanField(default=False)
     has_ended = models.BooleanField(default=False)
     named_tasks = ArrayField(models.TextField(), default=list)
+    overdue_tasks = ArrayField(models.TextField(), default=list)
+    paged_queue = models.TextField(default="")
+    announced_letters = models.BigIntegerField(default=0)
     due_at = models.DateTimeField(null=True)
 
     class Meta:
@@ -118,6 +137,11 @@ class Incident(models.Model):
         required_db_vendor = "postgresql"
         default_permissions = ()
         indexes = [models.Index(name="deadletters_incidents_group", fields=["rule", "group_id", "started_at"])]
+
+    @property
+    def has_called(self) -> bool:
+        """True if a person has been called, and is still needed."""
+        return bool(self.named_tasks or self.overdue_tasks)
 
 
 class IncidentLetter(models.Model):
@@ -127,6 +151,7 @@ class IncidentLetter(models.Model):
 
     Attributes:
         failed_at: When a new failure arrived. None if a recovery has failed, or the system has held the letter.
+        first_failed_at: When we first saw it fail. In the built-in queues, that is its message's first failed attempt.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -138,6 +163,7 @@ class IncidentLetter(models.Model):
     )
     dead_letter_id = models.UUIDField()
     failed_at = models.DateTimeField(null=True)
+    first_failed_at = models.DateTimeField(db_default=Now())
 
     class Meta:
         db_table = "deadletters_incident_letters"
@@ -147,3 +173,32 @@ class IncidentLetter(models.Model):
             models.Index(name="deadletters_incident_members", fields=["rule", "incident", "id"]),
             models.Index(name="deadletters_incident_letter", fields=["dead_letter_id"]),
         ]
+
+
+class Stall(models.Model):
+    """A lane of a built-in queue that has failing or overdue work and no success, as one rule sees it.
+
+    The row is created as soon as a check sees such work, and is announced after five minutes. See `alerts.stalls`.
+
+    Attributes:
+        lane: The message type, destination or perspective. Not masked.
+        started_at: When its work began to fail or wait, or its last success if that is later.
+        first_seen_at: When a check first saw it.
+        called_at: When the rule said that it needs a person.
+        has_ended: It has had a success, or has no work left. The same check deletes the row.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    rule = models.ForeignKey(AlertRule, models.CASCADE, related_name="stalls")
+    source = models.TextField()
+    lane = models.TextField()
+    started_at = models.DateTimeField()
+    first_seen_at = models.DateTimeField()
+    is_announced = models.BooleanField(default=False)
+    called_at = models.DateTimeField(null=True)
+    has_ended = models.BooleanField(default=False)
+
+    class Meta:
+        db_table = "deadletters_stalls"
+        required_db_vendor = "postgresql"
+        default_permissions = ()

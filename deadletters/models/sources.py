@@ -81,11 +81,14 @@ class SourceToken(models.Model):
 
 
 class TaskCount(models.Model):
-    """The outcomes of one task in the batches that began in one hour. An attempt that is retried has no outcome.
+    """The outcomes of one task in the batches that began in one hour.
 
     Attributes:
         source: The `source_table` of the task's letters.
-        task: Their `message_type`, or the name of a perspective. Not masked.
+        task: Their `message_type`, or the name of a destination or a perspective. Not masked.
+        failed: The messages that got a letter.
+        failed_attempts: The attempts that failed, whether or not they were retried. Only for the built-in queues.
+        last_success_at: When a heartbeat last reported a run that returned.
         started_at: No outcome is older than this. None means `hour`.
         logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
         without_exception: Those of them that got no letter only because they had no exception.
@@ -99,12 +102,14 @@ class TaskCount(models.Model):
     task = models.TextField()
     succeeded = models.BigIntegerField()
     failed = models.BigIntegerField()
+    failed_attempts = models.BigIntegerField(db_default=0)
     logged_error = models.BigIntegerField()
     without_exception = models.BigIntegerField(db_default=0)
     succeeded_since_failure = models.BigIntegerField()
     started_at = models.DateTimeField(null=True)
     failure_reported_at = models.DateTimeField(null=True)
     last_logged_at = models.DateTimeField(null=True)
+    last_success_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "deadletters_task_counts"

@@ -1,4 +1,4 @@
-"""Notice runs and queues that make no progress. These checks are periodic work, which is overdue while it fails."""
+"""Notice runs, queues and a beat that make no progress. Each check is periodic work, overdue while it fails."""
 
 from datetime import timedelta
 
@@ -41,7 +41,14 @@ def check_queues() -> None:
         raise NoProgress(f"Messages wait, but no worker drains the {' or the '.join(stalled)}.")
 
 
+def check_beat() -> None:
+    """Raise NoProgress if beat has stopped. Workers then do the periodic work, so nothing else is overdue."""
+    if periodic.is_beat_stopped():
+        raise NoProgress("Celery beat has stopped. Workers do the periodic work until you start it again.")
+
+
 WORK = (
     periodic.Work(name="watch runs", function=check_runs, seconds=30),
     periodic.Work(name="watch queues", function=check_queues, seconds=30),
+    periodic.Work(name="watch beat", function=check_beat, seconds=30),
 )

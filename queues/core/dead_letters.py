@@ -118,7 +118,10 @@ class DeadLetterStore(Protocol):
         """Update dead letters with the results of their recovery attempts."""
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
-        """Optional. Add each handler's "succeeded", "failed" and "logged_error" of the last `age` seconds."""
+        """Optional. Add the counts of the last `age` seconds, by message type, destination or perspective.
+
+        Each has any of "succeeded", "logged_error", "failed" and "failed_attempts".
+        """
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Close the letter, if any, of an outbox message that was dead-lettered while it was being published."""

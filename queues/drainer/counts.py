@@ -1,9 +1,9 @@
-"""Count the final outcomes of each handler, and save them with the heartbeats."""
+"""Count the outcomes of each handler and destination, and save them with the heartbeats."""
 
 import logging
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 
 from django.db import transaction
@@ -16,6 +16,8 @@ from queues.drainer.delivery import Delivery, Result
 from queues.logs import get_logger
 
 log = get_logger(__name__)
+
+_FAILED_ATTEMPTS = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCONFIRMED, OutcomeKind.WORKER_LOST)
 
 _running: ContextVar[Delivery | None] = ContextVar("running_delivery", default=None)
 
@@ -34,8 +36,22 @@ def _note_error(record: logging.LogRecord) -> None:
 RecordFactory.listeners.append(_note_error)
 
 
+def _list_counts(result: Result) -> Iterator[str]:
+    """Yield the names of the counts to which a result adds."""
+    delivery = result.delivery
+    if result.kind in _FAILED_ATTEMPTS and (
+        result.attempts > delivery.row.attempts or result.kind is OutcomeKind.WORKER_LOST
+    ):
+        yield "failed_attempts"
+    if result.cause:
+        yield "failed"
+    elif result.kind is OutcomeKind.SUCCESS and not result.skip_reason:
+        # The errors that a transport logs are not the application's.
+        yield "logged_error" if delivery.has_logged_error and delivery.lease.queue.source != OUTBOX else "succeeded"
+
+
 class HandlerCounter:
-    """Counts by source, and by message type or perspective. Retries, skipped events and publishes do not count."""
+    """Counts by source, and by message type, destination or perspective. Skipped events do not count."""
 
     def __init__(self) -> None:
         self.counts: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
@@ -45,15 +61,8 @@ class HandlerCounter:
         """Count results that have been committed."""
         for result in results:
             delivery = result.delivery
-            source = delivery.lease.queue.source
-            if source != OUTBOX and (result.cause or (result.kind is OutcomeKind.SUCCESS and not result.skip_reason)):
-                if result.cause:
-                    kind = "failed"
-                elif delivery.has_logged_error:
-                    kind = "logged_error"
-                else:
-                    kind = "succeeded"
-                self.counts[source][delivery.row.message_type][kind] += 1
+            for name in _list_counts(result):
+                self.counts[delivery.lease.queue.source][delivery.row.lane][name] += 1
                 ended_at = (delivery.started_at or time.time()) + (result.duration_ms or 0) / 1000
                 self.started_at = min(self.started_at or ended_at, ended_at)
 

@@ -32,6 +32,7 @@ FILES = [
     "stats.sql",
     "circuits.sql",
     "polling.sql",
+    "stalls.sql",
 ]
 
 # Planner settings for functions that run for every message. A queue can grow from empty to millions of rows before

@@ -87,3 +87,14 @@ EXCEPTION WHEN OTHERS THEN
     RAISE WARNING 'delivery log not written: % (%)', SQLERRM, SQLSTATE;
     RETURN -1;
 END $$;
+
+-- Returns when a message first failed in a cycle, since it last raised Delay. NULL if it has not, or the log omits that.
+CREATE FUNCTION queues_get_failing_since(p_source text, p_message uuid, p_cycle integer) RETURNS timestamptz
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN (
+        WITH attempts AS MATERIALIZED (
+            SELECT logged_at, outcome FROM delivery_log WHERE message_id = p_message AND source = p_source AND cycle = p_cycle)
+        SELECT min(logged_at) FROM attempts
+         WHERE logged_at > ALL (SELECT logged_at FROM attempts WHERE outcome IN ('delayed', 'success')));
+END $$;

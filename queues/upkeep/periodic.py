@@ -28,8 +28,15 @@ from queues.workers import schedule, wakeups
 log = get_logger(__name__)
 
 TICK = "tick"
-"""The name of the row whose `succeeded_at` shows, to within TICK_PRECISION, when a worker last received a tick."""
+"""The name of the row whose `succeeded_at` shows, to within TICK_PRECISION, when a worker last received a tick.
+
+Its `due_at` is when a worker first stood in for beat, or None if a tick has arrived since.
+"""
 TICK_PRECISION = timedelta(seconds=15)
+BEAT_PATIENCE = timedelta(minutes=2)
+"""After this time without a tick, workers stand in for beat."""
+STAND_IN_GRACE = timedelta(minutes=1)
+"""Beat counts as stopped once they have done so for this long. After an outage, it may reconnect later than they do."""
 LEASE = timedelta(seconds=15)
 MAX_RUN_SECONDS = 600
 """After this time a run counts as hanging. Its lease is no longer renewed, so another process can take over."""
@@ -147,8 +154,28 @@ def make_due(name: str) -> None:
 
 def record_tick() -> None:
     """Record that a tick has reached a worker."""
-    if not DueWork.objects.filter(name=TICK).update(succeeded_at=Now()):
+    if not DueWork.objects.filter(name=TICK).update(succeeded_at=Now(), due_at=None):
         DueWork.objects.bulk_create([DueWork(name=TICK, succeeded_at=Now())], ignore_conflicts=True)
+
+
+def _select_late_tick() -> QuerySet[DueWork]:
+    patience = max(BEAT_PATIENCE, timedelta(seconds=3 * conf().poll_interval_seconds))
+    return DueWork.objects.filter(name=TICK, succeeded_at__lt=Now() - patience)
+
+
+def is_tick_late() -> bool:
+    """Return True if beat has sent ticks, but none has arrived lately. They may only be waiting for a busy worker."""
+    return _select_late_tick().exists()
+
+
+def record_stand_in() -> None:
+    """Record that a worker's own tick has arrived. It waited in the same queue, so no tick from beat was before it."""
+    _select_late_tick().filter(due_at=None).update(due_at=Now())
+
+
+def is_beat_stopped() -> bool:
+    """Return True if workers have stood in for beat, and no tick has arrived since."""
+    return DueWork.objects.filter(name=TICK, due_at__lte=Now() - STAND_IN_GRACE).exists()
 
 
 def get_last_tick() -> datetime | None:

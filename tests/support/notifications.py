@@ -20,6 +20,8 @@ from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 
+PAGERDUTY = f"pagerduty://{'a' * 32}@{'b' * 20}"
+
 
 @contextmanager
 def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
@@ -108,7 +110,9 @@ def check_alerts() -> list[Notification]:
 
 def get_gist(title: str, body: str) -> tuple[str, str]:
     """Return the tasks for which a notification about an incident asks for action, or "", and what has happened."""
-    action = re.match(r"No action needed\. |Action needed for (.+?)(?:\. |$)", title)
+    action = re.match(
+        r"(?:No action needed|Retrying automatically|Set aside)\. |Action needed for (.+?)(?:\. |$)", title
+    )
     event = re.search(r"(?:Incident|Left from)[\w ()]*(?=:)|\d+ incidents [\w ]+", f"{title}\n{body}")
     assert action, title
     assert event, body

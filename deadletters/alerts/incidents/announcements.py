@@ -1,6 +1,7 @@
 """Decide what a rule has yet to say about its incidents. Callers lock the rule."""
 
 import time
+from collections.abc import Set
 from datetime import datetime, timedelta
 from itertools import chain, zip_longest
 from operator import attrgetter
@@ -27,9 +28,14 @@ MAX_ENDED = 50
 """Ended incidents that still have unfinished letters take turns. One check reads this many."""
 BACKLOG_INCIDENTS = 50
 """With this many due incidents, a check may not reach them all."""
+GROWTH_FACTOR = 10
+MIN_GROWN_SIZE = 100
+"""An incident is news again when it has GROWTH_FACTOR times the letters of its last notification, and this many."""
 LARGE_INCIDENT = 10_000
 LARGE_PAUSE = timedelta(seconds=10)
 """The time between two reads of an incident, for each LARGE_INCIDENT letters."""
+
+Lanes = Set[tuple[str, str]]
 
 _INCIDENT_SQL = """
 SELECT incident_id FROM deadletters_incident_letters
@@ -37,15 +43,20 @@ SELECT incident_id FROM deadletters_incident_letters
 """
 
 
-def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
-    """Update the rule's incidents, and return their news. A pager hears only whether a person is needed."""
+def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool, paged_lanes: Lanes) -> list[Finding]:
+    """Update the rule's incidents, and return their news. A pager hears only whether a person is needed.
+
+    Args:
+        paged_lanes: The source and lane of each stall that has an open page. Its letters open no second one.
+    """
     is_up_to_date = assign_letters(rule, now, deadline=time.monotonic() + CHECK_SECONDS)
     deadline = time.monotonic() + CHECK_SECONDS
     findings = []
     for incident in _list_due_incidents(rule, now):
         try:
             with transaction.atomic():
-                if finding := _check_incident(incident, now, is_pager=is_pager, is_up_to_date=is_up_to_date):
+                finding = _check_incident(incident, now, paged_lanes, is_pager=is_pager, is_up_to_date=is_up_to_date)
+                if finding:
                     findings.append((incident.started_at, finding))
         except OperationalError as error:
             if not is_timeout(error):
@@ -75,12 +86,15 @@ def _list_due_incidents(rule: AlertRule, now: datetime) -> list[Incident]:
     return list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(newest, incidents)))))
 
 
-def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, is_up_to_date: bool) -> Finding | None:
+def _check_incident(
+    incident: Incident, now: datetime, paged_lanes: Lanes, *, is_pager: bool, is_up_to_date: bool
+) -> Finding | None:
     progress = read_progress(incident, now)
     group = FailureGroup.objects.filter(pk=incident.group_id).first()
-    needed_person = bool(incident.named_tasks)
+    had_own_page = incident.has_called and not incident.paged_queue
     is_over = is_up_to_date and is_quiet(incident, now) and not progress.is_automatic
-    news = _find_news(incident, group, progress, is_ending=is_over and not incident.has_ended)
+    news = _find_news(incident, group, progress, now, is_ending=is_over and not incident.has_ended, is_pager=is_pager)
+    incident.paged_queue = "" if had_own_page else _choose_page(incident, progress, news, paged_lanes)
 
     incident.due_at = now + progress.counts.total() // LARGE_INCIDENT * LARGE_PAUSE
     if incident.has_ended:  # Only its unfinished letters are still watched.
@@ -90,41 +104,80 @@ def _check_incident(incident: Incident, now: datetime, *, is_pager: bool, is_up_
             incident.due_at = None
     incident.save()
 
-    if is_pager and needed_person and not incident.named_tasks:
+    if is_pager and had_own_page and not incident.has_called:
         return texts.describe_resolution(incident)
-    if news and (news.tasks or not is_pager):
+    has_own_page = incident.has_called and not incident.paged_queue
+    if news and (not is_pager or (has_own_page and (news.tasks or news.has_grown))):
         return texts.describe_news(incident, group, progress, news)
     return None
 
 
-def _find_news(incident: Incident, group: FailureGroup | None, progress: Progress, *, is_ending: bool) -> News | None:
+def _choose_page(incident: Incident, progress: Progress, news: News | None, paged_lanes: Lanes) -> str:
+    """Return the source of the stall whose page has called a person for the incident's letters, or "" if none has."""
+    if not incident.has_called:
+        return ""
+    if not news or not news.tasks:
+        return incident.paged_queue
+    lanes = {lane for task in news.tasks for lane in progress.lanes.get(task, ())}
+    return min(lanes)[0] if lanes and lanes <= paged_lanes else ""
+
+
+def _find_news(
+    incident: Incident,
+    group: FailureGroup | None,
+    progress: Progress,
+    now: datetime,
+    *,
+    is_ending: bool,
+    is_pager: bool,
+) -> News | None:
     """Return what has yet to be said about an incident, and note on it that it has been."""
     was_open = not incident.has_ended
     is_start = was_open and not incident.is_announced
     incident.has_ended |= is_ending
-    named_tasks, incident.named_tasks = set(incident.named_tasks), []
     if progress.is_muted:
+        incident.named_tasks, incident.overdue_tasks = [], []
         return None
+    new_tasks = _update_tasks(incident, progress, now, is_pager=is_pager)
     is_regression = was_open and group is not None and _is_new_regression(incident, group)
     if group and is_regression:
         incident.regressed_at = group.state_at
-    if not (incident.is_announced or _is_in_scope(incident, progress, is_regression=is_regression)):
+    if not (incident.is_announced or _is_in_scope(incident, is_regression=is_regression)):
+        incident.named_tasks, incident.overdue_tasks = [], []
         return None
 
-    incident.named_tasks = sorted(progress.person_waits)
-    new_tasks = [task for task in progress.person_waits if task not in named_tasks]
-    if not (is_start or is_ending or is_regression or new_tasks):
+    letters = progress.counts.total()
+    has_grown = was_open and not is_start and letters >= max(GROWTH_FACTOR * incident.announced_letters, MIN_GROWN_SIZE)
+    if not (is_start or is_ending or is_regression or has_grown or new_tasks):
         return None
     incident.is_announced = True
-    return News(is_start=is_start, is_end=is_ending, is_regression=is_regression, tasks=new_tasks)
+    if is_start or has_grown:
+        incident.announced_letters = letters
+    return News(is_start=is_start, is_end=is_ending, is_regression=is_regression, has_grown=has_grown, tasks=new_tasks)
 
 
-def _is_in_scope(incident: Incident, progress: Progress, *, is_regression: bool) -> bool:
+def _update_tasks(incident: Incident, progress: Progress, now: datetime, *, is_pager: bool) -> list[str]:
+    """Note on an incident the tasks for which a person is needed, and return those for which that is news."""
+    named, called = set(incident.named_tasks), {*incident.named_tasks, *incident.overdue_tasks}
+    overdue = [
+        task
+        for task, since in progress.failing_since.items()
+        # A retry may fail, so a page stays open until its work is finished or set aside.
+        if task not in progress.person_waits
+        and (since <= now - incident.rule.patience or (is_pager and task in called))
+    ]
+    incident.named_tasks, incident.overdue_tasks = sorted(progress.person_waits), sorted(overdue)
+    return [task for task in progress.person_waits if task not in named] + [
+        task for task in overdue if task not in called
+    ]
+
+
+def _is_in_scope(incident: Incident, *, is_regression: bool) -> bool:
     match incident.rule.scope:
         case IncidentScope.NEW:
             return incident.is_new_error or is_regression
         case IncidentScope.NEEDS_PERSON:
-            return bool(progress.person_waits)
+            return incident.has_called
     return True
 
 

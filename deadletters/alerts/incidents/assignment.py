@@ -6,16 +6,23 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db.models import OuterRef, Subquery
+from django.db.models import DateTimeField, Func, OuterRef, Subquery
+from django.db.models.functions import Least
 
 from deadletters.alerts.conditions import get_settled_groups, matches_type
 from deadletters.conf import conf
-from deadletters.models import AlertRule, FailureGroup, GroupAlias, GroupState, Incident, IncidentLetter
+from deadletters.models import AlertRule, DeadLetter, FailureGroup, GroupAlias, GroupState, Incident, IncidentLetter
 from deadletters.triage.groups.queries import group_types, sources
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
 from queues.db import Row, fetch_all
 
 BATCH_SIZE = 5_000
+
+_FIRST_FAILED_ATTEMPT = Subquery(
+    DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), origin__isnull=True).values(
+        at=Func("source_table", "source_id", "cycle", function="queues_get_failing_since", output_field=DateTimeField())
+    )
+)
 
 # A resolved group that has failed waits for the roll-up, which marks it as regressed.
 _UNASSIGNED_SQL = f"""
@@ -135,5 +142,7 @@ def _add_letters(incident: Incident, rows: Sequence[Row], now: datetime) -> list
     incident.due_at = incident.due_at or now
     incident.save()
     row_ids: dict[UUID, int] = {row.dead_letter_id: row.id for row in rows if incident.pk not in row.incident_ids}
-    IncidentLetter.objects.filter(pk__in=row_ids.values()).update(incident=incident)
+    IncidentLetter.objects.filter(pk__in=row_ids.values()).update(
+        incident=incident, first_failed_at=Least("first_failed_at", _FIRST_FAILED_ATTEMPT)
+    )
     return list({row.id for row in rows} - set(row_ids.values()))

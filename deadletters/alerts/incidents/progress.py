@@ -8,9 +8,10 @@ from uuid import UUID
 
 from deadletters.lifecycle.policies.decisions import LetterDecision, decide
 from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import DecisionKind, Incident, RecoveryStatus
+from deadletters.models import Decision, DecisionKind, Disposition, Incident, RecoveryStatus
 from deadletters.models.letters import WAIT_KEY_SQL
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
+from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import Row, fetch_all
 
 PAGE_SIZE = 5_000
@@ -22,7 +23,9 @@ _KINDS_SQL = f"""
 SELECT k.*, f.group_id,
        (k.has_own_mute OR deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
                                                ARRAY[k.source], %(now)s)) IS TRUE AS is_muted
-  FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.has_own_mute,
+  FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.has_own_mute, l.lane, l.is_held,
+               -- A person who releases a letter gives automation its time again.
+               min(greatest(n.first_failed_at, l.decided_at)) AS first_failed_at, array_agg(DISTINCT l.build) AS builds,
                count(*) AS letters, max(n.id) AS last_id,
                array_agg(n.id) FILTER (WHERE l.status IS NULL OR l.status <> ALL (%(unfinished)s)) AS finished_rows,
                (array_agg(n.dead_letter_id ORDER BY n.id DESC))[:{SAMPLE_SIZE}]
@@ -33,13 +36,16 @@ SELECT k.*, f.group_id,
           LEFT JOIN LATERAL (
                SELECT error_fingerprint AS fingerprint, error_fingerprint_version AS version, source_table AS source,
                       left(message_type, {MAX_TYPE_LENGTH}) AS task, recovery_status AS status,
-                      duplicate_of IS NOT NULL AS is_duplicate,
+                      duplicate_of IS NOT NULL AS is_duplicate, generation AS build, decided_at,
+                      operator_disposition = {Disposition.HOLD_INDEFINITELY} AS is_held,
+                      CASE source_table WHEN '{OUTBOX}' THEN destination WHEN '{PERSPECTIVES}' THEN perspective_name
+                           ELSE left(message_type, {MAX_TYPE_LENGTH}) END AS lane,
                       deadletters_has_own_mute(muted_until, muted_until_generation, source_table, %(now)s)
                       AS has_own_mute,
                       concat_ws(' ', {WAIT_KEY_SQL}, cause, source_reason, error_code, destination IS NULL,
                                 origin -> 'linked_tasks', jsonb_path_query_array(warnings, '$[*].code')) AS kind
                  FROM wh_dead_letters WHERE dead_letter_id = n.dead_letter_id LIMIT 1) l ON true
-         GROUP BY 1, 2, 3, 4, 5, 6, 7, l.kind) k
+         GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, l.kind) k
   LEFT JOIN deadletters_group_fingerprints f USING (fingerprint, version)
   LEFT JOIN deadletters_failure_groups g USING (group_id)
  ORDER BY k.letters DESC, k.task
@@ -53,6 +59,7 @@ _STATUS_NAMES = {
     RecoveryStatus.HELD: "held",
     None: "deleted",
 }
+_DUE_NOW = (Decision.DUE, Decision.REQUESTED, Decision.IN_RUN, Decision.QUEUED, Decision.SENT, Decision.RETRYING)
 RECOVERED, DUPLICATE = _STATUS_NAMES[RecoveryStatus.RECOVERED], "closed as a duplicate"
 
 
@@ -73,8 +80,13 @@ class Progress:
         unfinished_in_group: The number of open, held and recovering letters that are still in the incident's group.
         finished_rows: The IDs of the `IncidentLetter` rows of the letters that are closed or deleted.
         tasks, sources: Those of the letters that are not muted.
+        builds: The builds on which those letters last failed.
+        lanes: By task, the source and the type, destination or perspective of the unfinished letters.
         person_waits: For each task that needs a person, the wait of one such letter.
-        other_waits: The same for the other waits.
+        automatic_waits: The same for the letters that automation has.
+        other_waits: The same for those that are set aside.
+        failing_since: For each task that automation has, when we first saw such a letter fail, unless it is set aside.
+        retry_at: The earliest known time of a retry.
         is_automatic: Automation has not finished with some letter.
     """
 
@@ -84,8 +96,13 @@ class Progress:
     finished_rows: list[int] = field(default_factory=list)
     tasks: list[str] = field(default_factory=list)
     sources: set[str] = field(default_factory=set)
+    builds: set[str] = field(default_factory=set)
+    lanes: dict[str, set[tuple[str, str]]] = field(default_factory=dict)
     person_waits: dict[str, Wait] = field(default_factory=dict)
+    automatic_waits: dict[str, Wait] = field(default_factory=dict)
     other_waits: dict[str, Wait] = field(default_factory=dict)
+    failing_since: dict[str, datetime] = field(default_factory=dict)
+    retry_at: datetime | None = None
     is_automatic: bool = False
 
     @property
@@ -120,6 +137,9 @@ def _count(progress: Progress, kind: Row, group_id: UUID) -> None:
     if kind.task is not None and not kind.is_muted:
         progress.tasks.append(kind.task)
         progress.sources.add(kind.source)
+        progress.builds.update(kind.builds)
+        if kind.status in UNRESOLVED:
+            progress.lanes.setdefault(kind.task, set()).add((kind.source, kind.lane or ""))
 
 
 def _add_waits(progress: Progress, kinds: list[Row], now: datetime) -> None:
@@ -131,5 +151,19 @@ def _add_waits(progress: Progress, kinds: list[Row], now: datetime) -> None:
             progress.is_automatic = True  # It has changed since it was counted, so the end waits for the next check.
             continue
         progress.is_automatic |= decision.is_automatic or kind.status == RecoveryStatus.RECOVERING
-        waits = progress.person_waits if decision.needs_person else progress.other_waits
-        waits.setdefault(kind.task, Wait(decision, kind.group_id))
+        wait = Wait(decision, kind.group_id)
+        if decision.needs_person:
+            progress.person_waits.setdefault(kind.task, wait)
+        elif decision.is_automatic:
+            _add_automatic_wait(progress, kind, wait, now)
+        else:
+            progress.other_waits.setdefault(kind.task, wait)
+
+
+def _add_automatic_wait(progress: Progress, kind: Row, wait: Wait, now: datetime) -> None:
+    progress.automatic_waits.setdefault(kind.task, wait)
+    if not kind.is_muted and not kind.is_held:
+        since = progress.failing_since.get(kind.task, kind.first_failed_at)
+        progress.failing_since[kind.task] = min(since, kind.first_failed_at)
+    if retry_at := wait.decision.waits_until or (now if wait.decision.decision in _DUE_NOW else None):
+        progress.retry_at = max(min(progress.retry_at or retry_at, retry_at), now)

@@ -1,22 +1,34 @@
 """Word the news of an incident."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import UTC
 from typing import NamedTuple
 
 from django.urls import reverse
 
 from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error, name_tasks
-from deadletters.alerts.findings import NO_ACTION, Finding, format_counts, format_letters
+from deadletters.alerts.findings import (
+    BLOCKED,
+    NO_ACTION,
+    RESOLVED,
+    RETRYING,
+    SET_ASIDE,
+    Finding,
+    format_counts,
+    format_letters,
+    format_time,
+)
 from deadletters.alerts.incidents.progress import DUPLICATE, RECOVERED, Progress, Wait
 from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import FailureGroup, Incident
+from deadletters.models import Decision, FailureGroup, Incident
 from deadletters.triage.groups.queries.counts import count_by_group
 from deadletters.triage.letters.queries.sentences import describe_waits
+from queues.conf import UNVERSIONED
+from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.masking.text import mask_text
 
 MAX_TASKS = 100
 """The tasks of one incident that a notification explains. Its text has no room for more."""
+OVERDUE = "The work is unfinished after {minutes:,} min, so check why it fails. Automatic recovery continues."
 
 
 class News(NamedTuple):
@@ -25,27 +37,33 @@ class News(NamedTuple):
     is_start: bool
     is_end: bool
     is_regression: bool
+    has_grown: bool
     tasks: Sequence[str]
 
 
 def describe_news(incident: Incident, group: FailureGroup | None, progress: Progress, news: News) -> Finding:
     """Return the finding for an incident's news. `group` is None if it has been deleted."""
-    is_full_report = news.is_start or news.is_end or news.is_regression
-    waits = progress.person_waits if is_full_report else {task: progress.person_waits[task] for task in news.tasks}
+    is_full_report = news.is_start or news.is_end or news.is_regression or news.has_grown
+    calls = progress.person_waits | {task: progress.automatic_waits[task] for task in incident.overdue_tasks}
+    waits = calls if is_full_report else {task: calls[task] for task in news.tasks}
     # The link leads to the letters that need the reader, also if their error has changed.
     group_ids = [wait.group_id for wait in waits.values() if wait.group_id]
     shown = FailureGroup.objects.filter(pk__in=group_ids[:1]).first() or group
     error = name_error(group, progress.tasks or [group.message_type]) if group else "a deleted group"
-    lines = [*_account_for_letters(incident, progress)]
+    lines = [*_account_for_letters(incident, progress), *_locate_letters(progress)]
     if is_full_report:
         lines += _recall_earlier_letters(incident, progress)
-    if not waits:
-        lines[:0] = dict.fromkeys(_explain(progress.other_waits, limit=MAX_NAMES).values())
+    if not waits or incident.overdue_tasks:
+        lines[:0] = dict.fromkeys(_explain(progress.automatic_waits or progress.other_waits, limit=MAX_NAMES).values())
+    sentences = _explain(waits, limit=MAX_TASKS)
+    for task in sentences.keys() & set(map(mask_text, incident.overdue_tasks)):
+        sentences[task] = OVERDUE.format(minutes=incident.rule.outage_minutes)
+    failing_since = min(progress.failing_since.values(), default=None)
     finished = progress.counts[RECOVERED] + progress.counts[DUPLICATE]
     return Finding(
         key=_get_key(incident),
-        action=NO_ACTION,
-        waits=_explain(waits, limit=MAX_TASKS),
+        action=_get_action(progress),
+        waits=sentences,
         summary=f"{_get_label(incident, news)}: {error}",
         detail="\n".join(lines),
         sample=shown.sample_message if shown else "",
@@ -53,17 +71,28 @@ def describe_news(incident: Incident, group: FailureGroup | None, progress: Prog
         sources=sorted(progress.sources),
         topic=_get_topic(news),
         counts=progress.counts,
+        retry_at=progress.retry_at,
+        calls_at=failing_since and failing_since + incident.rule.patience,
         is_success=news.is_end and finished == progress.counts.total(),
     )
 
 
 def describe_resolution(incident: Incident) -> Finding:
     """Return the finding that tells a pager that nobody is needed any more."""
-    return Finding(key=_get_key(incident), action=NO_ACTION, summary="No letter needs a person", is_success=True)
+    return Finding(key=_get_key(incident), action=RESOLVED, summary="No letter needs a person", is_success=True)
 
 
 def _get_key(incident: Incident) -> str:
     return f"incident-{incident.pk}"
+
+
+def _get_action(progress: Progress) -> str:
+    decisions = {wait.decision.decision for wait in progress.automatic_waits.values()}
+    if decisions == {Decision.STREAM_BLOCKED} and not progress.retry_at:
+        return BLOCKED
+    if progress.is_automatic:
+        return RETRYING
+    return SET_ASIDE if progress.other_waits else NO_ACTION
 
 
 def _get_label(incident: Incident, news: News) -> str:
@@ -71,6 +100,8 @@ def _get_label(incident: Incident, news: News) -> str:
         label = "Incident started and ended" if news.is_end else "Incident started"
     elif news.is_end:
         label = "Incident ended"
+    elif news.has_grown:
+        label = "Incident has grown"
     else:
         label = "Left from an earlier incident" if incident.has_ended else "Incident continues"
     if news.is_regression:
@@ -94,7 +125,7 @@ def _explain(waits: Mapping[str, Wait], *, limit: int) -> dict[str, str]:
 def _account_for_letters(incident: Incident, progress: Progress) -> Iterator[str]:
     letters = format_letters(progress.counts.total())
     if incident.last_failed_at:
-        letters += f" since {incident.started_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+        letters += f" since {format_time(incident.started_at)}"
     yield f"{letters}: {format_counts(progress.counts)}."
     largest = progress.other_groups.most_common(MAX_NAMES)
     groups = FailureGroup.objects.in_bulk([group_id for (group_id, _task), _count in largest])
@@ -103,6 +134,17 @@ def _account_for_letters(incident: Incident, progress: Progress) -> Iterator[str
             yield f"The error of {format_letters(count)} has changed to: {name_error(group, [task])}"
     if others := progress.other_groups.total() - sum(count for _key, count in largest):
         yield f"The error of {format_letters(others)} has changed to other errors."
+
+
+def _locate_letters(progress: Progress) -> Iterator[str]:
+    lanes = sorted({lane for of_task in progress.lanes.values() for lane in of_task})
+    for label, names in (
+        ("Perspective", [name for source, name in lanes if source == PERSPECTIVES]),
+        ("Destination", [name for source, name in lanes if source == OUTBOX]),
+        ("Build", sorted(progress.builds - {"", UNVERSIONED})),
+    ):
+        if names:
+            yield f"{label}: {', '.join(map(mask_text, names[:MAX_NAMES]))}{' and others' if names[MAX_NAMES:] else ''}"
 
 
 def _recall_earlier_letters(incident: Incident, progress: Progress) -> Iterator[str]:

@@ -13,6 +13,7 @@ from deadletters.models import SourceWorker, TaskCount
 from queues.db import execute
 
 COUNT_FIELDS = ("succeeded", "failed", "logged_error", "without_exception")
+"""The counts that a client reports. The built-in queues also count `failed_attempts`."""
 RETENTION = timedelta(days=7)
 MAX_TASKS = 2_000
 """The most rows for one source and hour. Concurrent heartbeats can exceed it by their own size."""
@@ -21,12 +22,16 @@ RESERVED_TASKS = 500
 _MAX_COUNT = 10**9
 
 
+def get_task_name(name: str) -> str:
+    """Return the name under which a task is counted, which is also the type of its imported letters."""
+    return excerpt(name, MAX_TYPE_LENGTH) or "unknown"
+
+
 def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float = 0) -> None:
-    """Add a batch to the hour in which it began, `age` seconds ago. It has any of `COUNT_FIELDS` for each task."""
-    rows = {}
+    """Add a batch to the hour in which it began, `age` seconds ago. It has any of the counts for each task."""
+    rows, fields = {}, (*COUNT_FIELDS, "failed_attempts")
     for name in sorted(counts, key=lambda name: -counts[name].get("logged_error", 0))[:MAX_TASKS]:
-        task = excerpt(name, MAX_TYPE_LENGTH) or "unknown"  # As in the task's letters.
-        rows[task] = {field: min(max(counts[name].get(field, 0), 0), _MAX_COUNT) for field in COUNT_FIELDS}
+        rows[get_task_name(name)] = {field: min(max(counts[name].get(field, 0), 0), _MAX_COUNT) for field in fields}
     text = json.dumps([{"task": task, **values} for task, values in rows.items()])
     interval = timedelta(seconds=min(max(age, 0), RETENTION.total_seconds()))
     execute(

@@ -17,7 +17,7 @@ from deadletters.models.letters import TYPE_PREFIX
 from deadletters.models.recovery import EXPIRED_CAUSE
 from deadletters.triage.groups.refingerprint import parse_errors
 from queues.core.outcomes import FailureReason
-from queues.core.sources import BROKER, INBOX
+from queues.core.sources import BROKER, INBOX, OUTBOX
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 
@@ -60,6 +60,7 @@ def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
     in_source = Q(source=source) if source else Q()
     tasks = set(select_letters(source, pattern).values_list("message_type", "source_table")[:SAMPLE_SIZE])
     counts = TaskCount.objects.filter(in_source, _matches_type("task", pattern)).order_by("-pk")
+    counts = counts.exclude(source=OUTBOX)  # It is counted by destination.
     tasks.update(counts.values_list("task", "source")[: 10 * SAMPLE_SIZE])
     variants = SourceWorker.objects.filter(in_source).values("source", "routes_hash").annotate(newest=Max("pk"))
     workers = SourceWorker.objects.filter(pk__in=variants.order_by("-newest").values("newest")[:MAX_BUILDS])

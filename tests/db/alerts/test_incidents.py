@@ -7,6 +7,7 @@ import pytest
 from django.db.models import DateTimeField, F
 from django.utils import timezone
 
+from deadletters.alerts import conditions
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.incidents import announcements, assignment, progress
 from deadletters.lifecycle.rules import Event
@@ -17,6 +18,7 @@ from deadletters.models import (
     AlertRule,
     DeadLetter,
     Decision,
+    Disposition,
     FailureGroup,
     FingerprintSource,
     Incident,
@@ -39,8 +41,8 @@ from tests.support.admin_rows import admin_url
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_run
 from tests.support.html import get_form_data
+from tests.support.notifications import PAGERDUTY, get_gist, mock_pager
 from tests.support.notifications import check_alerts as check
-from tests.support.notifications import get_gist, mock_pager
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
 from tests.support.scheduling import scan
 from tests.support.waiting import create_policy, run_schedule
@@ -50,7 +52,6 @@ pytestmark = pytest.mark.django_db
 ORDER, PAYMENT, NOBODY = "test.N", "pay.Charge", ""
 NEW, STARTED, ENDED = "Incident started (new error)", "Incident started", "Incident ended"
 CONTINUES, EARLIER = "Incident continues", "Left from an earlier incident"
-PAGERDUTY = f"pagerduty://{'a' * 32}@{'b' * 20}"
 
 
 @pytest.fixture(autouse=True)
@@ -102,10 +103,11 @@ def check_gists():
     return [get_gist(notification.title, notification.body) for notification in check()]
 
 
-def test_outage_under_a_policy_needs_no_action_and_is_accounted_for(orders):
+def test_outage_under_a_policy_is_retried_automatically_and_is_accounted_for(orders):
     dead_letter_messages(3)
     (start,) = check()
-    assert start.title == f"No action needed. {NEW}: ValueError in {ORDER}"
+    assert start.title == f"Retrying automatically. {NEW}: ValueError in {ORDER}"
+    assert start.body.startswith("A retry is due at ")
     assert "orders" in start.body
     assert not start.needs_person
 
@@ -173,10 +175,10 @@ def test_day_of_failures_that_heal_themselves_sends_two_notifications_and_pages_
 def test_next_outage_is_announced_while_the_policy_still_fails_to_recover_the_last(orders):
     dead_letter_messages(1)
     check()
-    for _ in range(2):
+    for expected in ([], [(ORDER, CONTINUES)]):
         pass_time(minutes=40)
         run_schedule()
-        assert check() == []
+        assert check_gists() == expected
 
     dead_letter_messages(2)
     assert check_gists() == [(NOBODY, STARTED)]
@@ -267,7 +269,7 @@ def test_letter_whose_error_changes_keeps_its_incident_open_until_it_is_recovere
     orders.error = TimeoutError
     run_schedule()
     pass_time(hours=2)
-    assert check() == []
+    assert check_gists() == [(ORDER, CONTINUES)]
 
     heal(orders)
     (end,) = check()
@@ -444,7 +446,7 @@ def test_only_the_outbox_has_notifications_that_rules_ignore(kind, source, expec
     assert len(check()) == expected
 
 
-def test_failed_sends_announce_nothing_until_the_letter_is_held(orders):
+def test_failed_sends_call_a_person_once_after_the_hour_and_again_when_the_letter_is_held(orders):
     RecoveryPolicy.objects.filter(is_default=False).update(max_recoveries=4)
     dead_letter_messages(1)
     check()
@@ -454,7 +456,7 @@ def test_failed_sends_announce_nothing_until_the_letter_is_held(orders):
         run_schedule()
         gists.append(check_gists())
 
-    assert gists == [[], [], [], [(ORDER, ENDED)], []]
+    assert gists == [[(ORDER, CONTINUES)], [], [], [(ORDER, ENDED)], []]
 
 
 @pytest.mark.parametrize("kind", [AlertKind.SPIKE, AlertKind.OLD_LETTER])
@@ -482,7 +484,7 @@ def test_letter_that_is_held_after_a_day_without_a_send_is_announced(scope):
     pass_time(minutes=10)
     scan()  # No dispatcher runs, so the letter's turn never comes.
     pass_time(hours=23, minutes=55)
-    assert check() == []
+    assert [tasks for tasks, _event in check_gists()] == [ORDER]
 
     pass_time(minutes=5)
     scan()
@@ -490,6 +492,74 @@ def test_letter_that_is_held_after_a_day_without_a_send_is_announced(scope):
     (notification,) = check()
     assert notification.title.startswith(f"Action needed for {ORDER}")
     assert "after a day" in notification.title
+
+
+@pytest.mark.parametrize("minutes", [60, 15])
+def test_unfinished_work_calls_a_person_after_the_rules_time_and_automation_goes_on(orders, minutes):
+    use_rule(channel="pager", outage_minutes=minutes)
+    dead_letter_messages(1)
+    pass_time(minutes=minutes - 1)
+    assert check() == []
+
+    pass_time(minutes=1)
+    (page,) = check()
+    assert page.title.startswith(f"Action needed for {ORDER}. The work is unfinished after {minutes} min")
+    run_schedule()
+    assert check() == []
+
+    pass_time(minutes=2)
+    heal(orders)
+    (resolution,) = check()
+    assert resolution.is_success
+    assert resolution.key == page.key
+
+
+def test_released_letter_gets_its_hour_again():
+    use_rule(channel="pager")
+    dead_letter_messages(1)
+    pass_time(hours=3)
+    DeadLetter.objects.update(decided_at=timezone.now())
+    assert check() == []
+
+    pass_time(hours=1)
+    assert check_gists() == [(ORDER, CONTINUES)]
+
+
+def test_page_stays_open_while_a_recovery_may_still_fail(orders, fail_payment, operator):
+    use_rule(channel="pager")
+    letter_id = fail_payment()
+    check()
+    orders.fix()
+
+    recover(dead_letter_id=letter_id, user=operator)
+    assert check() == []
+
+    drain_inbox()
+    assert [notification.is_success for notification in check()] == [True]
+
+
+def test_incident_whose_letters_are_held_is_not_said_to_need_no_action(fail_payment):
+    fail_payment()
+    DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    pass_time(hours=2)
+
+    (notification,) = check()
+
+    assert notification.title.startswith("Set aside.")
+    assert not notification.needs_person
+
+
+@pytest.mark.parametrize("channel", ["default", "pager"])
+def test_incident_that_grows_tenfold_is_announced_again(orders, monkeypatch, channel):
+    monkeypatch.setattr(announcements, "MIN_GROWN_SIZE", 12)
+    RecoveryPolicy.objects.filter(is_default=False).update(mode="manual")
+    use_rule(channel=channel)
+    gists = []
+    for count in (1, 10, 1, 20):
+        dead_letter_messages(count)
+        gists.append(check_gists())
+
+    assert gists == [[(ORDER, NEW)], [], [(ORDER, "Incident has grown")], []]
 
 
 def test_merging_and_unmerging_repeat_nothing(orders, operator):
@@ -579,6 +649,18 @@ def test_fifty_groups_that_start_together_give_one_summary_that_names_every_task
     (end,) = check()
     assert end.title == "No action needed. 50 incidents ended"
     assert "50 letters: 50 given up." in end.body
+
+
+def test_storm_in_one_source_does_not_hide_the_old_letters_of_another(monkeypatch):
+    monkeypatch.setattr(conditions, "MAX_FINDINGS", 2)
+    monkeypatch.setattr(conditions, "MAX_PER_SOURCE", 1)
+    use_rule(kind=AlertKind.OLD_LETTER)
+    create_letter(source_table="wh_outbox", message_type="shop.Shipped", dead_lettered_at=timezone.now())
+    pass_time(hours=1)
+    create_groups(4)
+    pass_time(hours=1)
+
+    assert [each for each in check() if "shop.Shipped" in each.title]
 
 
 def test_incidents_for_which_a_check_has_no_time_are_announced_once_by_the_next(monkeypatch):

@@ -4,8 +4,9 @@ import pytest
 
 from deadletters.client.messaging.messages import PERIODIC_HEADER
 from deadletters.lifecycle.rules import OPEN, RECOVERED
-from deadletters.models import DeadLetter, Decision
+from deadletters.models import AlertRule, DeadLetter, Decision
 from deadletters.triage.letters.services import change_letter
+from tests.support.clock import Timeline
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy, get_decision
 from tests.support.waiting import MINUTE, pass_time, run_schedule
 
@@ -52,6 +53,21 @@ def test_only_the_newest_is_tried_while_calls_keep_failing(worker):
 
     assert sends == ["3"]
     assert DeadLetter.objects.exclude(duplicate_of=None).count() == 3
+
+
+@pytest.mark.slow
+def test_calls_that_keep_failing_reach_no_limit_but_call_a_person_after_the_hour(worker, settings):
+    settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"}}
+    add_policy(first_delay_seconds=60)
+    AlertRule.objects.create(channel="default")
+    timeline = Timeline()
+    for number in range(14):
+        fail_calls(worker, [str(number)])
+        timeline.check()
+        timeline.wait(5)
+        fail_canary(worker, after=MINUTE)
+
+    assert [(minute, each.needs_person) for minute, each in timeline.sent["default"]] == [(0, False), (60, True)]
 
 
 def test_call_that_is_still_in_its_first_delay_does_not_run_again_after_a_success(worker):

@@ -16,16 +16,18 @@ BEGIN
     ), reported AS (
         SELECT *, (SELECT true FROM stored WHERE stored.task = r.task) AS is_stored
           FROM jsonb_to_recordset(p_rows)
-               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, without_exception bigint)
+               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, without_exception bigint,
+                    failed_attempts bigint)
     ), numbered AS (
         SELECT *, row_number() OVER (PARTITION BY is_stored ORDER BY logged_error DESC, failed DESC) AS number
           FROM reported
     )
     INSERT INTO deadletters_task_counts AS c (
            source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
-           succeeded_since_failure, failure_reported_at, last_logged_at)
+           succeeded_since_failure, failure_reported_at, last_logged_at, failed_attempts, last_success_at)
     SELECT p_source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
-           0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END
+           0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END,
+           failed_attempts, CASE WHEN succeeded + logged_error > 0 THEN statement_timestamp() END
       FROM numbered, batch
      WHERE is_stored
         OR (SELECT count(*) FROM stored) + number <= p_limit - CASE WHEN logged_error > 0 THEN 0 ELSE p_reserved END
@@ -40,5 +42,7 @@ BEGIN
                WHEN excluded.started_at >= c.failure_reported_at THEN c.succeeded_since_failure + excluded.succeeded
                ELSE c.succeeded_since_failure END,
            failure_reported_at = greatest(c.failure_reported_at, excluded.failure_reported_at),
-           last_logged_at = greatest(c.last_logged_at, excluded.last_logged_at);
+           last_logged_at = greatest(c.last_logged_at, excluded.last_logged_at),
+           failed_attempts = c.failed_attempts + excluded.failed_attempts,
+           last_success_at = greatest(c.last_success_at, excluded.last_success_at);
 END $$;

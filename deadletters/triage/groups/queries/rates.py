@@ -11,7 +11,7 @@ from django.db.models.functions import Coalesce
 from deadletters.connectors.celery import task_counts
 from deadletters.models import DeadLetter, SourceWorker, TaskCount
 from deadletters.triage.groups.queries.group_rows import GroupRow
-from queues.core.sources import PERSPECTIVES
+from queues.core.sources import OUTBOX, PERSPECTIVES
 
 MAX_TASKS = 5
 REPORT_DELAY = timedelta(minutes=1)
@@ -84,6 +84,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
     without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
     counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in keys})
+    counts = counts.exclude(source=OUTBOX)  # It is counted by destination.
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
     later = Case(

@@ -1,0 +1,151 @@
+"""Decide what a rule has yet to say about the stalls of each built-in queue. Callers lock the rule."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+
+from django.db import OperationalError, transaction
+
+from deadletters.alerts.conditions import matches_type
+from deadletters.alerts.findings import Finding
+from deadletters.alerts.stalls import texts
+from deadletters.alerts.stalls.lanes import STALLED_AFTER, Lane, find_lanes, get_last_successes, has_unfinished_letters
+from deadletters.alerts.stalls.texts import Call
+from deadletters.base.timeouts import is_timeout
+from deadletters.models import Alert, AlertRule, IncidentScope, RecoveryPolicy, Stall
+from queues.core.sources import INBOX, SOURCES
+from queues.logs import get_logger
+from queues.models import ServiceInstance
+
+log = get_logger(__name__)
+
+CONFIRMED_AFTER = timedelta(seconds=20)
+"""While there are workers, two checks must see a stall. Work that has just been resumed or unblocked looks overdue."""
+TOGETHER = timedelta(minutes=2)
+"""The lanes that would be announced within this time of another one join its notification."""
+SHARES_PAGE_FOR = timedelta(hours=1)
+"""The letters of a stall share its page if it was this young when they called. An older page may wake nobody."""
+
+
+def check_stalls(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
+    """Update the rule's stalls, and return their news. A pager hears only of those that need a person."""
+    if rule.scope == IncidentScope.NEW:  # Without a group, nothing tells whether an error is new.
+        rule.stalls.all().delete()
+        return []
+    findings = []
+    for source in (each for each in SOURCES if rule.source in ("", each)):
+        try:
+            with transaction.atomic():
+                findings += _check_queue(rule, source, now, is_pager=is_pager)
+        except OperationalError as error:
+            if not is_timeout(error):
+                raise
+            log.error("stall_check_timed_out", rule_id=rule.pk, source=source)  # It must not silence the incidents.
+    return findings
+
+
+def _check_queue(rule: AlertRule, source: str, now: datetime, *, is_pager: bool) -> list[Finding]:
+    lanes = find_lanes(source, now)
+    stalls = {stall.lane: stall for stall in rule.stalls.filter(source=source, has_ended=False)}
+    if not lanes and not stalls:
+        return []
+    successes = get_last_successes(source, {*lanes, *stalls}, now)
+    moving = [stall for name, stall in stalls.items() if successes.get(name, stall.started_at) > stall.started_at]
+    idle = [stall for name, stall in stalls.items() if stall not in moving and _is_idle(stall, lanes.get(name), now)]
+    rule.stalls.filter(pk__in=[stall.pk for stall in moving + idle]).update(has_ended=True)
+
+    current = [stall for stall in stalls.values() if stall not in moving + idle]
+    for name, lane in lanes.items():
+        if name not in stalls and (since := lane.stuck_since) and _is_covered(rule, source, lane):
+            started_at = max(since, successes.get(name, since))
+            current.append(rule.stalls.create(source=source, lane=name, started_at=started_at, first_seen_at=now))
+
+    findings = _announce(rule, [stall for stall in current if stall.lane in lanes], lanes, now, is_pager=is_pager)
+    if not is_pager:
+        findings += texts.describe_ends(source, moving=moving, idle=idle)
+    return findings
+
+
+def _is_covered(rule: AlertRule, source: str, lane: Lane) -> bool:
+    """A rule's task also selects the destinations and perspectives in which such a message is stuck."""
+    if matches_type(rule, lane.name):
+        return True
+    return source != INBOX and any(
+        each.oldest and matches_type(rule, each.oldest.message_type) for each in lane.messages
+    )
+
+
+def _is_idle(stall: Stall, lane: Lane | None, now: datetime) -> bool:
+    """Return True if a stall has no work left. Once it is announced, running messages and its letters are work too."""
+    if not stall.is_announced:
+        return lane is None or lane.stuck_since is None
+    return lane is None and not has_unfinished_letters(stall.source, stall.lane, stall.started_at, now)
+
+
+def _announce(
+    rule: AlertRule, stalls: Sequence[Stall], lanes: Mapping[str, Lane], now: datetime, *, is_pager: bool
+) -> list[Finding]:
+    """Return one finding for the stalls of a queue that have begun or have come to need a person, if any have."""
+    stalls = [stall for stall in stalls if not stall.called_at and lanes[stall.lane].stuck_since]
+    if stalls and ServiceInstance.objects.live().exists():
+        stalls = [stall for stall in stalls if stall.first_seen_at <= now - CONFIRMED_AFTER]
+    if not _find_news(rule, stalls, lanes, now, at=now, is_pager=is_pager):
+        return []
+    news = _find_news(rule, stalls, lanes, now, at=now + TOGETHER, is_pager=is_pager)
+    for stall, call in news.items():
+        stall.is_announced, stall.called_at = True, now if call else None
+        stall.save()
+    finding = texts.describe_stalls(rule, news, lanes, now)
+    if is_pager:
+        Alert.objects.get_or_create(rule=rule, key=finding.key, defaults={"last_seen_at": now})
+    return [finding]
+
+
+def _find_news(
+    rule: AlertRule, stalls: Sequence[Stall], lanes: Mapping[str, Lane], now: datetime, *, at: datetime, is_pager: bool
+) -> dict[Stall, Call | None]:
+    """Return the stalls that are news by the time `at`, each with the reason why it needs a person, if it does."""
+    stalls = [stall for stall in stalls if stall.started_at <= at - STALLED_AFTER]
+    policies = list(RecoveryPolicy.objects.all()) if stalls else []
+    tells_all = not is_pager and rule.scope == IncidentScope.ALL
+    news: dict[Stall, Call | None] = {}
+    for stall in stalls:
+        lane = lanes[stall.lane]
+        if not lane.failing or lane.is_overdue(now):
+            news[stall] = Call.OVERDUE
+        elif not lane.is_outage(policies):
+            news[stall] = Call.FAILING
+        elif stall.started_at <= at - rule.patience:
+            news[stall] = Call.LONG_OUTAGE
+        elif tells_all and not stall.is_announced:
+            news[stall] = None
+    return news
+
+
+def list_paged_lanes(rule: AlertRule) -> set[tuple[str, str]]:
+    """Return the source and lane of each stall whose letters share the page of its queue."""
+    opened_at = dict(rule.alerts.values_list("key", "last_seen_at"))
+    return {
+        (stall.source, stall.lane)
+        for stall in rule.stalls.all()
+        if stall.called_at
+        and (page_opened_at := opened_at.get(texts.get_key(stall.source)))
+        and stall.called_at < page_opened_at + SHARES_PAGE_FOR
+    }
+
+
+def finish_stalls(rule: AlertRule) -> list[Finding]:
+    """Delete the stalls that have ended, and resolve the page of each queue for which nobody is needed any more.
+
+    This follows the check of the incidents, which may keep a page open for the letters of such a stall.
+    """
+    rule.stalls.filter(has_ended=True).delete()
+    findings, open_keys = [], set(rule.alerts.values_list("key", flat=True))
+    for source in (each for each in SOURCES if texts.get_key(each) in open_keys):
+        is_needed = (
+            rule.stalls.filter(source=source, called_at__isnull=False),
+            rule.incidents.filter(paged_queue=source),
+        )
+        if not any(rows.exists() for rows in is_needed):
+            rule.alerts.filter(key=texts.get_key(source)).delete()
+            findings.append(texts.describe_resolution(source))
+    return findings

@@ -1,0 +1,89 @@
+-- Finding the lanes of {{work}} whose messages fail or wait. deadletters/alerts/stalls decides which have stalled.
+
+-- Returns the messages of a queue that could run next: unordered ones, and the first of each stream that no letter
+-- blocks. Of each lane, it reads the p_limit that have been due longest, and the next p_limit that are due by p_until.
+-- A retry goes to the back of its lane, so in a backlog only the latter show a failure. Locks nothing.
+CREATE FUNCTION queues_list_next_{{work}}(p_queue text, p_lanes text[], p_now timestamptz, p_until timestamptz, p_limit integer)
+RETURNS TABLE (message_id uuid, is_running boolean) LANGUAGE plpgsql STABLE{{planned}} AS $$
+BEGIN
+    RETURN QUERY
+    WITH ranges AS (
+        SELECT l.name, r.* FROM unnest(p_lanes) AS l(name),
+               (VALUES ('-infinity'::timestamptz, p_now), (p_now + interval '1 microsecond', p_until)) AS r(starts_at, ends_at)
+    ), streams AS (
+        SELECT s.stream_id FROM ranges r CROSS JOIN LATERAL (
+               SELECT s.stream_id FROM wh_streams s
+                WHERE s.queue = p_queue AND s.lane = r.name AND s.due_at BETWEEN r.starts_at AND r.ends_at AND s.version > 0
+                ORDER BY s.due_at LIMIT p_limit) s
+        -- A stream has no lane until a drainer has seen it.
+        UNION (SELECT s.stream_id FROM wh_streams s
+                WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= p_now AND s.version > 0
+                ORDER BY s.lane, s.due_at LIMIT p_limit)
+        UNION (SELECT a.stream_id FROM wh_arrivals a WHERE a.queue = p_queue ORDER BY a.id LIMIT p_limit)
+    )
+    SELECT w.id, (w.lease_expiry > p_now) IS TRUE FROM ranges r CROSS JOIN LATERAL (
+           SELECT w.{{id}} AS id, w.lease_expiry FROM {{work}} w
+            WHERE {{has_unordered}} AND w.stream_id IS NULL AND w.processed_at IS NULL
+              AND ({{lane}}, w.scheduled_for) >= (r.name, r.starts_at) AND ({{lane}}, w.scheduled_for) <= (r.name, r.ends_at)
+            ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT p_limit) w
+    UNION ALL
+    SELECT head.id, (s.lease_expiry > p_now) IS TRUE
+      FROM streams n
+      LEFT JOIN LATERAL (SELECT * FROM wh_streams s WHERE s.queue = p_queue AND s.stream_id = n.stream_id LIMIT 1) s ON true
+     CROSS JOIN LATERAL (
+           SELECT w.{{id}} AS id, w.scheduled_for FROM {{work}} w
+            WHERE w.stream_id = n.stream_id AND w.processed_at IS NULL{{in_queue}}
+              AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, n.stream_id, s.held_by))
+            ORDER BY w.position LIMIT 1) head
+     WHERE head.scheduled_for <= p_until;
+END $$;
+
+-- Sums up the messages of queues_list_next_{{work}} by lane and state, and by error if they are failing. Scheduled
+-- messages are left out. So are recovered ones that are not running, because their letters tell what becomes of them.
+--
+-- p_skipped: lanes to leave out.
+-- state: 'unreachable' if the destination's circuit has seen it fail, 'failing', 'running' or 'waiting'.
+-- message_id: the oldest of the messages. since: when it began to fail, if the log tells, or when the first became due.
+-- due_at: when the first can run, or NULL if one is running. Locks nothing.
+CREATE FUNCTION queues_inspect_lanes_{{work}}(
+    p_queue text, p_skipped text[], p_now timestamptz, p_until timestamptz, p_limit integer
+) RETURNS TABLE (lane text, state text, failure_reason integer, message_id uuid, since timestamptz, due_at timestamptz)
+LANGUAGE plpgsql STABLE{{planned}} AS $$
+#variable_conflict use_column
+DECLARE
+    v_lanes text[] := ARRAY(SELECT queues_list_lanes_{{work}}(p_queue, '', p_limit) EXCEPT SELECT unnest(p_skipped));
+BEGIN
+    IF v_lanes = '{}' AND NOT EXISTS (SELECT FROM wh_arrivals a WHERE a.queue = p_queue) AND NOT EXISTS (
+        SELECT FROM wh_streams s WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= p_now AND s.version > 0
+    ) THEN
+        RETURN;  -- The usual case. Planning the query would take longer than the rest of the check.
+    END IF;
+    RETURN QUERY
+    WITH messages AS (
+        SELECT n.*, w.position, w.cycle, w.scheduled_for, w.failure_reason, w.error, {{lane}}::text AS lane,
+               greatest(w.scheduled_for, CASE WHEN c.state <> 'closed' THEN c.retry_at END) AS due_at,
+               CASE WHEN w.dead_letter_id IS NOT NULL THEN CASE WHEN n.is_running THEN 'running' END
+                    WHEN c.failures > 0 AND (w.releases > 0 OR c.state <> 'closed' AND w.scheduled_for <= p_now)
+                        THEN 'unreachable'
+                    -- A slow retry after a single failure is running. A message that has since raised Delay is scheduled.
+                    WHEN w.attempts - w.delays - w.releases > n.is_running::integer
+                         AND (w.delays = 0 OR queues_get_failing_since('{{work}}', n.message_id, w.cycle) IS NOT NULL)
+                        THEN 'failing'
+                    WHEN n.is_running THEN 'running'
+                    WHEN w.scheduled_for <= p_now THEN 'waiting' END AS state
+          FROM queues_list_next_{{work}}(p_queue, v_lanes, p_now, p_until, p_limit) n
+         CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = n.message_id LIMIT 1) w
+          LEFT JOIN queues_circuits c ON '{{work}}' = 'wh_outbox' AND c.name = {{lane}}
+    ), kinds AS (
+        SELECT m.lane, m.state, CASE WHEN m.state = 'failing' THEN m.failure_reason END AS failure_reason,
+               (array_agg(m.message_id ORDER BY m.position))[1] AS message_id, (array_agg(m.cycle ORDER BY m.position))[1] AS cycle,
+               min(m.scheduled_for) AS scheduled_for, CASE WHEN NOT bool_or(m.is_running) THEN min(m.due_at) END AS due_at
+          FROM messages m
+         WHERE m.state IS NOT NULL AND m.lane <> ALL (p_skipped)
+         -- A stored error begins with its class.
+         GROUP BY 1, 2, 3, CASE WHEN m.state = 'failing' THEN split_part(left(m.error, 200), ':', 1) END
+    )
+    SELECT k.lane, k.state, k.failure_reason, k.message_id,
+           least(queues_get_failing_since('{{work}}', k.message_id, k.cycle), k.scheduled_for, p_now), k.due_at
+      FROM kinds k ORDER BY 1, 5;
+END $$;

@@ -1,0 +1,403 @@
+"""Work that fails or waits is reported before it has letters. Attempts, delays and policies are the defaults."""
+
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.db.models import Sum
+
+from deadletters.alerts.stalls import lanes
+from deadletters.models import AlertRule, DeadLetter, Disposition, IncidentScope, Stall, TaskCount
+from queues import Delay, Terminal, append_event, handles, projects, publish, send
+from queues.core.exceptions import NotReady
+from queues.core.sources import INBOX, OUTBOX, STOPPED_UNTIL
+from queues.models import InboxMessage, Stream
+from queues.perspectives import subscribe
+from queues.transports.inbox import InboxTransport
+from queues.upkeep import periodic
+from tests.support.admin_rows import admin_url
+from tests.support.clock import advance
+from tests.support.draining import drain
+from tests.support.html import get_form_data
+from tests.support.queued import create_pause, create_worker, lease_columns
+from tests.support.waiting import create_policy
+
+ORDER = "shop.PlaceOrder"
+
+
+class Orders:
+    """A handler that raises `error`, unless that is None."""
+
+    def __init__(self):
+        self.error = KeyError("total")
+        handles(ORDER, after_death="hold")(self.handle)
+
+    def handle(self, message):
+        if self.error:
+            raise self.error
+
+    def place(self, **options):
+        send(ORDER, {}, **options)
+
+
+@pytest.fixture
+def orders(timeline):
+    return Orders()
+
+
+def test_bug_calls_a_person_within_six_minutes_and_names_the_type_the_build_and_the_backlog(timeline, orders):
+    timeline.run(7, orders.place)
+
+    ((minute, notification),) = timeline.sent["default"]
+    assert minute == 5
+    assert notification.title.startswith(f"Action needed for {ORDER}.")
+    assert notification.needs_person
+    assert "build 1.0" in notification.body
+    assert "Messages queued: 6." in notification.body
+    assert "KeyError" in notification.body
+    assert notification.link == "https://shop.example/queues/inbox/"
+    assert timeline.get_pages() == [(5, "trigger")]
+
+
+@pytest.mark.slow
+def test_blocked_perspective_is_named_before_and_after_it_has_a_letter(timeline):
+    @projects("revenue", "shop.Sold")
+    def apply(message):
+        raise KeyError("total")
+
+    subscribe()
+    timeline.run(28, lambda: append_event(f"order-{uuid4()}", "shop.Sold", {}), step=2)
+
+    stall, incident = (notification for _minute, notification in timeline.sent["default"])
+    assert stall.title.startswith("Action needed for revenue.")
+    assert "Messages queued: 4." in stall.body
+    assert "Perspective: revenue\nBuild: 1.0" in incident.body
+    assert timeline.get_pages() == [(6, "trigger")]
+
+
+def test_only_a_success_is_announced_as_moving_again(timeline, orders):
+    timeline.run(6, orders.place)
+    orders.error = None
+    timeline.run(2, orders.place)
+
+    assert timeline.get_titles()[1:] == [f"Moving again. End of the stall of the type {ORDER}"]
+    assert timeline.get_pages() == [(5, "trigger"), (6, "resolve")]
+    assert len({notification.key for _minute, notification in timeline.sent["pager"]}) == 1
+    assert not Stall.objects.exists()
+
+
+@pytest.mark.slow
+def test_page_stays_open_when_the_messages_become_letters_and_until_those_are_dealt_with(timeline, orders):
+    orders.place()
+    timeline.run(60, step=5)
+    assert not InboxMessage.objects.exists()
+    assert timeline.get_pages() == [(5, "trigger")]
+
+    orders.error = None
+    timeline.run(2, orders.place)
+    assert timeline.get_pages() == [(5, "trigger")]
+
+    DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    timeline.run(1)
+    assert timeline.get_pages() == [(5, "trigger"), (62, "resolve")]
+
+
+@pytest.mark.slow
+def test_letters_of_a_later_stall_get_their_own_page_if_that_of_the_queue_is_old(timeline, orders):
+    orders.place()
+    timeline.run(70, step=5)
+    handles("shop.Refund")(lambda _message: 1 / 0)
+    send("shop.Refund", {})
+    timeline.run(55, step=5)
+
+    first, second, letters = (notification for _minute, notification in timeline.sent["pager"])
+    assert second.key == first.key
+    assert letters.key != first.key
+
+
+@pytest.mark.slow
+def test_pausing_a_stalled_type_resolves_its_page_without_claiming_a_success(timeline, orders):
+    timeline.run(6, orders.place)
+    create_pause(ORDER)
+    timeline.run(1)
+
+    assert timeline.get_titles()[1].startswith("Set aside.")
+    assert timeline.get_pages() == [(5, "trigger"), (6, "resolve")]
+
+
+@pytest.mark.parametrize("is_own_policy", [False, True])
+@pytest.mark.slow
+def test_outage_is_announced_with_its_next_retry_and_pages_nobody(timeline, orders, is_own_policy):
+    if is_own_policy:
+        create_policy(message_type=ORDER, error_class="KeyError")
+    else:
+        orders.error = ConnectionRefusedError()
+    timeline.run(10, orders.place)
+
+    ((_minute, notification),) = timeline.sent["default"]
+    assert notification.title == f"Retrying automatically. Stall of the type {ORDER}"
+    assert notification.body.startswith("A retry is due at ")
+    assert not notification.needs_person
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.slow
+def test_bug_during_an_outage_calls_a_person(timeline, orders):
+    orders.error = ConnectionRefusedError()
+    timeline.run(6, orders.place)
+    orders.error = KeyError()
+    timeline.run(1, orders.place)
+
+    assert timeline.get_pages() == [(6, "trigger")]
+
+
+@pytest.mark.parametrize(("minutes", "called_at"), [(60, 60), (20, 20)])
+@pytest.mark.slow
+def test_broker_that_is_down_names_its_destination_and_calls_after_the_rules_time(
+    timeline, monkeypatch, minutes, called_at
+):
+    def refuse(_transport, _message):
+        raise NotReady("Connection refused")
+
+    monkeypatch.setattr(InboxTransport, "publish", refuse)
+    AlertRule.objects.update(outage_minutes=minutes)
+    publish("shop.Shipped", {}, destination="here")
+    timeline.run(70, step=5)
+    timeline.run(420, step=60)
+
+    start, call = (notification for _minute, notification in timeline.sent["default"])
+    assert start.title == "Retrying automatically. Stall of the destination here"
+    assert "Connection refused" in start.body
+    assert call.title.startswith("Action needed for here.")
+    assert timeline.get_pages() == [(called_at, "trigger")]
+
+    monkeypatch.undo()
+    timeline.run(10, step=5)
+    assert timeline.get_pages()[1][1] == "resolve"
+    assert TaskCount.objects.get(source=OUTBOX, task="here", succeeded=1).last_success_at
+
+
+@pytest.mark.slow
+def test_fifty_types_that_stall_together_give_one_summary_and_one_page(timeline):
+    names = [f"shop.Task{number}" for number in range(50)]
+    for name in names:
+        handles(name)(lambda _message: 1 / 0)
+    for batch in (names[:20], names[20:]):
+        for name in batch:
+            send(name, {})
+        timeline.run(1)
+    timeline.run(6, step=3)
+
+    ((_minute, summary),) = timeline.sent["default"]
+    assert "Stall of 50 types" in summary.body
+    assert [name for name in names if name not in summary.body] == []
+    assert len(timeline.get_pages()) == 1
+
+
+@pytest.mark.parametrize("stream", [None, "order-1"])
+def test_overdue_work_is_reported_without_any_worker(timeline, orders, stream):
+    orders.place(stream=stream)
+    timeline.wait(6)
+
+    timeline.check()
+
+    ((_minute, notification),) = timeline.sent["pager"]
+    assert "no worker runs them" in notification.title
+    assert "No worker is running." in notification.body
+
+
+def test_outage_whose_retries_nobody_makes_calls_a_person(timeline, orders):
+    orders.error = ConnectionRefusedError()
+    timeline.run(1, orders.place)
+    timeline.wait(6)
+
+    timeline.check()
+
+    assert "no worker runs them" in timeline.get_titles("pager")[0]
+
+
+def test_resumed_work_gets_time_to_be_drained(timeline, orders):
+    orders.error = None
+    pause = create_pause(ORDER)
+    timeline.run(30, orders.place, step=10)
+    pause.delete()
+    create_worker()
+
+    timeline.check()
+    timeline.run(2)
+
+    assert timeline.sent == {}
+
+
+def test_type_with_other_successes_is_not_stalled(timeline):
+    handles(ORDER)(lambda message: 1 / message.payload)
+    send(ORDER, 0)
+
+    timeline.run(8, lambda: send(ORDER, 1), step=2)
+
+    assert timeline.sent == {}
+    assert TaskCount.objects.aggregate(total=Sum("failed_attempts")) == {"total": 4}
+
+
+def test_scheduled_stopped_and_blocked_work_is_not_stalled(timeline, orders):
+    orders.error = Terminal("Declined")
+    orders.place(stream="order-1")
+    drain()
+    assert Stream.objects.get().held_by
+    DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    orders.place(stream="order-1")
+    orders.error = KeyError()
+    orders.place()
+    drain()
+    InboxMessage.objects.filter(stream_id=None).update(scheduled_for=STOPPED_UNTIL)
+    orders.place(delay=timedelta(minutes=12))
+
+    timeline.run(12, step=3)
+
+    assert not Stall.objects.exists()
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.slow
+def test_letter_behind_a_held_one_is_not_said_to_be_retried(timeline):
+    @handles("shop.Pay")
+    def pay(message):
+        raise Terminal("Declined")
+
+    @handles("shop.Ship")
+    def ship(message):
+        raise ConnectionRefusedError
+
+    send("shop.Pay", {}, stream="order-1")
+    drain()
+    DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    send("shop.Ship", {}, stream="order-1")
+    timeline.run(65, step=5)
+
+    (blocked,) = [each for _minute, each in timeline.sent["default"] if each.title.startswith("Waiting for")]
+    assert "shop.Ship" in blocked.title
+    assert "shop.Pay" in blocked.body
+    assert timeline.get_pages() == [(60, "trigger")]
+
+
+def test_message_that_fails_once_and_then_postpones_itself_is_not_stalled(timeline, orders):
+    timeline.run(1, orders.place)
+    orders.error = Delay(30)
+
+    timeline.run(8, step=2)
+
+    assert timeline.sent == {}
+
+
+@pytest.mark.parametrize(("failures", "pages"), [(0, 0), (1, 0), (2, 1)])
+def test_work_behind_a_running_message_is_stalled_only_if_that_keeps_failing(timeline, orders, failures, pages):
+    orders.place()
+    for _ in range(failures):
+        drain()
+        advance(minutes=1)
+    running = InboxMessage.objects.get()
+    orders.place()
+    timeline.wait(10)
+    InboxMessage.objects.filter(pk=running.pk).update(**lease_columns())
+
+    timeline.check()
+
+    assert len(timeline.get_pages()) == pages
+
+
+def test_failures_behind_a_backlog_are_seen(timeline, orders, monkeypatch):
+    monkeypatch.setattr(lanes, "SCAN_LIMIT", 2)
+    orders.place()
+    drain()
+    for _ in range(3):
+        orders.place()
+
+    (lane,) = lanes.find_lanes(INBOX, InboxMessage.objects.latest("position").scheduled_for).values()
+
+    assert len(lane.failing) == 1
+
+
+@pytest.mark.slow
+def test_type_without_a_handler_gets_its_hour_and_then_needs_a_person(timeline):
+    send("shop.PlaceOdrer", {})
+
+    timeline.run(70, step=10)
+
+    assert timeline.get_pages() == [(60, "trigger")]
+    assert timeline.get_titles()[0].startswith("Action needed for shop.PlaceOdrer.")
+
+
+def test_notification_hides_the_secrets_of_the_payload(timeline):
+    secret = uuid4().hex[:12]
+
+    @handles(ORDER)
+    def handle(message):
+        raise ValueError(f"cannot use {message.payload['password']}")
+
+    send(ORDER, {"password": secret})
+    timeline.run(10, step=5)
+
+    ((_minute, notification),) = timeline.sent["default"]
+    assert "cannot use" in notification.body
+    assert secret not in notification.body
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"source": INBOX, "message_type": "shop."}, 1),
+        ({"source": OUTBOX}, 0),
+        ({"message_type": "billing."}, 0),
+        ({"scope": IncidentScope.NEW}, 0),
+    ],
+)
+def test_rule_reports_only_its_own_stalls(timeline, orders, fields, expected):
+    AlertRule.objects.filter(channel="pager").update(**fields)
+
+    timeline.run(10, orders.place, step=5)
+
+    assert len(timeline.get_pages()) == expected
+
+
+def test_channel_that_fails_is_no_stall(timeline):
+    publish("deadletters.Alert", {"title": "Hello", "body": ""}, destination="alert:unknown")
+
+    timeline.run(10, step=5)
+
+    assert timeline.sent == {}
+
+
+def test_rule_that_gets_another_channel_calls_there_for_its_stalls(timeline, orders, admin_client):
+    AlertRule.objects.filter(channel="pager").delete()
+    timeline.run(10, orders.place, step=5)
+    url = admin_url(AlertRule, "change", AlertRule.objects.get(kind="incident").pk)
+
+    admin_client.post(url, get_form_data(admin_client.get(url), "#alertrule_form") | {"channel": "pager"})
+    timeline.run(2)
+
+    assert timeline.get_pages() == [(11, "trigger")]
+
+
+def test_stopped_beat_is_reported_until_it_ticks_again(timeline):
+    periodic.record_tick()
+    for _ in range(5):
+        timeline.wait(1)
+        periodic.record_stand_in()
+        timeline.check()
+    periodic.record_tick()
+    timeline.check()
+
+    assert timeline.get_pages() == [(3, "trigger"), (5, "resolve")]
+    assert timeline.get_titles()[0].startswith("Start Celery beat.")
+
+
+def test_ticks_that_wait_for_a_busy_worker_are_not_blamed_on_beat(timeline):
+    periodic.record_tick()
+    timeline.wait(30)
+    timeline.check()
+    periodic.record_tick()  # The worker's own ticks are behind those of beat.
+    periodic.record_stand_in()
+    timeline.wait(1)
+    timeline.check()
+
+    assert timeline.sent == {}

@@ -1,0 +1,82 @@
+"""A clock that moves only when a test says so, for tests that keep the default attempts, delays and policies."""
+
+from collections import defaultdict
+from datetime import timedelta
+
+from django.apps import apps
+from django.db import connection
+from django.db.models import DateTimeField
+
+from deadletters.alerts.channels import Notification
+from deadletters.alerts.services import check_rules
+from deadletters.recovery import builds
+from deadletters.triage.groups.refingerprint import update_groups
+from queues.core.sources import SOURCES
+from queues.db import execute
+from queues.workers import circuits
+from tests.support.draining import drain
+from tests.support.waiting import run_schedule
+
+# The audit log cannot be changed, and the others are keyed by their hour or minute.
+_FIXED_TABLES = ("deadletters_operator_actions",)
+_FIXED_COLUMNS = ("hour", "minute")
+
+
+def advance(**duration: float) -> None:
+    """Move every stored time into the past, except those that stand for "never"."""
+    age = timedelta(**duration)
+    execute("SELECT queues_create_log_partitions(1, now() - interval '1 month')")
+    statements = []
+    for model in (model for label in ("queues", "deadletters") for model in apps.get_app_config(label).get_models()):
+        fields = model._meta.concrete_fields
+        names = [
+            each.column for each in fields if isinstance(each, DateTimeField) and each.column not in _FIXED_COLUMNS
+        ]
+        if names and model._meta.managed and not model._meta.proxy and model._meta.db_table not in _FIXED_TABLES:
+            shift = f"interval '{age.total_seconds()} seconds'"
+            values = (
+                f"{name} = CASE WHEN {name} < '8000-01-01' THEN {name} - {shift} ELSE {name} END" for name in names
+            )
+            statements.append(f"UPDATE {model._meta.db_table} SET {', '.join(values)}")
+    with connection.cursor() as cursor:
+        cursor.execute(";".join(statements))
+    circuits.reset()  # A process also suspends a destination for a few seconds.
+
+
+class Timeline:
+    """Does the work of a worker and beat minute by minute, and keeps each channel's notifications with their minute."""
+
+    def __init__(self) -> None:
+        self.minute = 0
+        self.sent: dict[str, list[tuple[int, Notification]]] = defaultdict(list)
+
+    def work(self) -> None:
+        for source in SOURCES:
+            drain(source)
+        update_groups()
+        builds.check()
+        run_schedule()
+        self.check()
+
+    def check(self) -> None:
+        update_groups()
+        _, failed = check_rules(lambda channel, notification: self.sent[channel].append((self.minute, notification)))
+        assert not failed
+
+    def run(self, minutes: int, each_step=lambda: None, *, step: int = 1) -> None:
+        """Call `each_step`, work, and let `step` minutes pass, until `minutes` have."""
+        for _ in range(minutes // step):
+            each_step()
+            self.work()
+            self.wait(step)
+
+    def wait(self, minutes: int) -> None:
+        advance(minutes=minutes)
+        self.minute += minutes
+
+    def get_titles(self, channel: str = "default") -> list[str]:
+        return [notification.title for _minute, notification in self.sent[channel]]
+
+    def get_pages(self) -> list[tuple[int, str]]:
+        """Return the minute and the action, "trigger" or "resolve", of each event that the pager has received."""
+        return [(minute, "resolve" if each.is_success else "trigger") for minute, each in self.sent["pager"]]
