@@ -85,6 +85,7 @@ class Migration(migrations.Migration):
                 ("source", models.TextField()),
                 ("lane", models.TextField()),
                 ("started_at", models.DateTimeField()),
+                ("is_partial", models.BooleanField(default=False)),
                 ("first_seen_at", models.DateTimeField()),
                 ("is_announced", models.BooleanField(default=False)),
                 ("called_at", models.DateTimeField(null=True)),

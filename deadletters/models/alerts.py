@@ -183,6 +183,7 @@ class Stall(models.Model):
     Attributes:
         lane: The message type, destination or perspective. Not masked.
         started_at: When its work began to fail or wait, or its last success if that is later.
+        is_partial: Other messages of the lane succeed, but one has been failing for the rule's `outage_minutes`.
         first_seen_at: When a check first saw it.
         called_at: When the rule said that it needs a person.
         has_ended: It has had a success, or has no work left. The same check deletes the row.
@@ -193,6 +194,7 @@ class Stall(models.Model):
     source = models.TextField()
     lane = models.TextField()
     started_at = models.DateTimeField()
+    is_partial = models.BooleanField(default=False)
     first_seen_at = models.DateTimeField()
     is_announced = models.BooleanField(default=False)
     called_at = models.DateTimeField(null=True)

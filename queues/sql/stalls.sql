@@ -1,32 +1,36 @@
 -- Finding the lanes of {{work}} whose messages fail or wait. deadletters/alerts/stalls decides which have stalled.
 
 -- Returns the messages of a queue that could run next: unordered ones, and the first of each stream that no letter
--- blocks. Of each lane, it reads the p_limit that have been due longest, and the next p_limit that are due by p_until.
+-- blocks. Of each lane, it reads the p_limit that have been due longest, and the last p_limit that are due by p_until.
 -- A retry goes to the back of its lane, so in a backlog only the latter show a failure. Locks nothing.
 CREATE FUNCTION queues_list_next_{{work}}(p_queue text, p_lanes text[], p_now timestamptz, p_until timestamptz, p_limit integer)
 RETURNS TABLE (message_id uuid, is_running boolean) LANGUAGE plpgsql STABLE{{planned}} AS $$
 BEGIN
     RETURN QUERY
-    WITH ranges AS (
-        SELECT l.name, r.* FROM unnest(p_lanes) AS l(name),
-               (VALUES ('-infinity'::timestamptz, p_now), (p_now + interval '1 microsecond', p_until)) AS r(starts_at, ends_at)
-    ), streams AS (
-        SELECT s.stream_id FROM ranges r CROSS JOIN LATERAL (
-               SELECT s.stream_id FROM wh_streams s
-                WHERE s.queue = p_queue AND s.lane = r.name AND s.due_at BETWEEN r.starts_at AND r.ends_at AND s.version > 0
-                ORDER BY s.due_at LIMIT p_limit) s
+    SELECT ends.id, (ends.lease_expiry > p_now) IS TRUE FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
+           WITH unordered AS NOT MATERIALIZED (
+               SELECT w.{{id}} AS id, w.lease_expiry, {{lane}} AS lane, w.scheduled_for, w.position FROM {{work}} w
+                WHERE {{has_unordered}} AND w.stream_id IS NULL AND w.processed_at IS NULL
+                  AND ({{lane}}, w.scheduled_for) >= (l.name, '-infinity') AND ({{lane}}, w.scheduled_for) <= (l.name, p_until))
+           (SELECT * FROM unordered ORDER BY lane, scheduled_for, position LIMIT p_limit)
+           UNION
+           (SELECT * FROM unordered ORDER BY lane DESC, scheduled_for DESC, position DESC LIMIT p_limit)) ends;
+
+    RETURN QUERY
+    WITH streams AS (
+        SELECT ends.stream_id FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
+               WITH in_lane AS NOT MATERIALIZED (
+                   SELECT s.stream_id, s.due_at FROM wh_streams s
+                    WHERE s.queue = p_queue AND s.lane = l.name AND s.due_at <= p_until AND s.version > 0)
+               (SELECT * FROM in_lane ORDER BY due_at LIMIT p_limit)
+               UNION ALL
+               (SELECT * FROM in_lane ORDER BY due_at DESC LIMIT p_limit)) ends
         -- A stream has no lane until a drainer has seen it.
         UNION (SELECT s.stream_id FROM wh_streams s
                 WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= p_now AND s.version > 0
                 ORDER BY s.lane, s.due_at LIMIT p_limit)
         UNION (SELECT a.stream_id FROM wh_arrivals a WHERE a.queue = p_queue ORDER BY a.id LIMIT p_limit)
     )
-    SELECT w.id, (w.lease_expiry > p_now) IS TRUE FROM ranges r CROSS JOIN LATERAL (
-           SELECT w.{{id}} AS id, w.lease_expiry FROM {{work}} w
-            WHERE {{has_unordered}} AND w.stream_id IS NULL AND w.processed_at IS NULL
-              AND ({{lane}}, w.scheduled_for) >= (r.name, r.starts_at) AND ({{lane}}, w.scheduled_for) <= (r.name, r.ends_at)
-            ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT p_limit) w
-    UNION ALL
     SELECT head.id, (s.lease_expiry > p_now) IS TRUE
       FROM streams n
       LEFT JOIN LATERAL (SELECT * FROM wh_streams s WHERE s.queue = p_queue AND s.stream_id = n.stream_id LIMIT 1) s ON true
@@ -44,11 +48,13 @@ END $$;
 -- p_skipped: lanes to leave out.
 -- state: 'unreachable' if the destination's circuit has seen it fail, 'failing', 'running' or 'waiting'.
 -- message_id: the oldest of the messages. since: when it began to fail, if the log tells, or when the first became due.
--- due_at: when the first can run, or NULL if one is running. Locks nothing.
+-- due_at: when the first can run, or NULL if one is running. last_due_at: the same, but for the last if they are failing.
+-- Locks nothing.
 CREATE FUNCTION queues_inspect_lanes_{{work}}(
     p_queue text, p_skipped text[], p_now timestamptz, p_until timestamptz, p_limit integer
-) RETURNS TABLE (lane text, state text, failure_reason integer, message_id uuid, since timestamptz, due_at timestamptz)
-LANGUAGE plpgsql STABLE{{planned}} AS $$
+) RETURNS TABLE (
+    lane text, state text, failure_reason integer, message_id uuid, since timestamptz, due_at timestamptz, last_due_at timestamptz
+) LANGUAGE plpgsql STABLE{{planned}} AS $$
 #variable_conflict use_column
 DECLARE
     v_lanes text[] := ARRAY(SELECT queues_list_lanes_{{work}}(p_queue, '', p_limit) EXCEPT SELECT unnest(p_skipped));
@@ -77,13 +83,14 @@ BEGIN
     ), kinds AS (
         SELECT m.lane, m.state, CASE WHEN m.state = 'failing' THEN m.failure_reason END AS failure_reason,
                (array_agg(m.message_id ORDER BY m.position))[1] AS message_id, (array_agg(m.cycle ORDER BY m.position))[1] AS cycle,
-               min(m.scheduled_for) AS scheduled_for, CASE WHEN NOT bool_or(m.is_running) THEN min(m.due_at) END AS due_at
+               min(m.scheduled_for) AS scheduled_for, CASE WHEN NOT bool_or(m.is_running) THEN min(m.due_at) END AS due_at,
+               CASE WHEN m.state = 'failing' THEN max(m.due_at) ELSE min(m.due_at) END AS last_due_at
           FROM messages m
          WHERE m.state IS NOT NULL AND m.lane <> ALL (p_skipped)
          -- A stored error begins with its class.
          GROUP BY 1, 2, 3, CASE WHEN m.state = 'failing' THEN split_part(left(m.error, 200), ':', 1) END
     )
     SELECT k.lane, k.state, k.failure_reason, k.message_id,
-           least(queues_get_failing_since('{{work}}', k.message_id, k.cycle), k.scheduled_for, p_now), k.due_at
+           least(queues_get_failing_since('{{work}}', k.message_id, k.cycle), k.scheduled_for, p_now), k.due_at, k.last_due_at
       FROM kinds k ORDER BY 1, 5;
 END $$;

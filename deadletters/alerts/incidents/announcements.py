@@ -95,14 +95,7 @@ def _check_incident(
     is_over = is_up_to_date and is_quiet(incident, now) and not progress.is_automatic
     news = _find_news(incident, group, progress, now, is_ending=is_over and not incident.has_ended, is_pager=is_pager)
     incident.paged_queue = "" if had_own_page else _choose_page(incident, progress, news, paged_lanes)
-
-    incident.due_at = now + progress.counts.total() // LARGE_INCIDENT * LARGE_PAUSE
-    if incident.has_ended:  # Only its unfinished letters are still watched.
-        for start in range(0, len(progress.finished_rows), PAGE_SIZE):
-            IncidentLetter.objects.filter(pk__in=progress.finished_rows[start : start + PAGE_SIZE]).delete()
-        if len(progress.finished_rows) == progress.counts.total():
-            incident.due_at = None
-    incident.save()
+    _save(incident, progress, now)
 
     if is_pager and had_own_page and not incident.has_called:
         return texts.describe_resolution(incident)
@@ -110,6 +103,17 @@ def _check_incident(
     if news and (not is_pager or (has_own_page and (news.tasks or news.has_grown))):
         return texts.describe_news(incident, group, progress, news)
     return None
+
+
+def _save(incident: Incident, progress: Progress, now: datetime) -> None:
+    """Save an incident with the time of its next check."""
+    incident.due_at = now + progress.counts.total() // LARGE_INCIDENT * LARGE_PAUSE
+    if incident.has_ended:  # Only its unfinished letters are still watched.
+        for start in range(0, len(progress.finished_rows), PAGE_SIZE):
+            IncidentLetter.objects.filter(pk__in=progress.finished_rows[start : start + PAGE_SIZE]).delete()
+        if len(progress.finished_rows) == progress.counts.total():
+            incident.due_at = None
+    incident.save()
 
 
 def _choose_page(incident: Incident, progress: Progress, news: News | None, paged_lanes: Lanes) -> str:

@@ -1,6 +1,6 @@
 """Decide what a rule has yet to say about the stalls of each built-in queue. Callers lock the rule."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from django.db import OperationalError, transaction
@@ -28,11 +28,11 @@ SHARES_PAGE_FOR = timedelta(hours=1)
 
 def check_stalls(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
     """Update the rule's stalls, and return their news. A pager hears only of those that need a person."""
-    if rule.scope == IncidentScope.NEW:  # Without a group, nothing tells whether an error is new.
-        rule.stalls.all().delete()
-        return []
+    # Without a group, nothing tells whether an error is new.
+    sources = [each for each in SOURCES if rule.source in ("", each) and rule.scope != IncidentScope.NEW]
+    rule.stalls.exclude(source__in=sources).delete()  # The rule may have been edited.
     findings = []
-    for source in (each for each in SOURCES if rule.source in ("", each)):
+    for source in sources:
         try:
             with transaction.atomic():
                 findings += _check_queue(rule, source, now, is_pager=is_pager)
@@ -45,24 +45,47 @@ def check_stalls(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Find
 
 def _check_queue(rule: AlertRule, source: str, now: datetime, *, is_pager: bool) -> list[Finding]:
     lanes = find_lanes(source, now)
-    stalls = {stall.lane: stall for stall in rule.stalls.filter(source=source, has_ended=False)}
+    stalls = list(rule.stalls.filter(source=source))
     if not lanes and not stalls:
         return []
-    successes = get_last_successes(source, {*lanes, *stalls}, now)
-    moving = [stall for name, stall in stalls.items() if successes.get(name, stall.started_at) > stall.started_at]
-    idle = [stall for name, stall in stalls.items() if stall not in moving and _is_idle(stall, lanes.get(name), now)]
+    successes = get_last_successes(source, {*lanes, *(stall.lane for stall in stalls)}, now)
+    moving = [
+        stall
+        for stall in stalls
+        if not stall.is_partial and successes.get(stall.lane, stall.started_at) > stall.started_at
+    ]
+    idle = [stall for stall in stalls if stall not in moving and _is_idle(stall, lanes.get(stall.lane), now)]
     rule.stalls.filter(pk__in=[stall.pk for stall in moving + idle]).update(has_ended=True)
 
-    current = [stall for stall in stalls.values() if stall not in moving + idle]
+    current = [stall for stall in stalls if stall.lane in lanes and stall not in moving + idle]
     for name, lane in lanes.items():
-        if name not in stalls and (since := lane.stuck_since) and _is_covered(rule, source, lane):
-            started_at = max(since, successes.get(name, since))
-            current.append(rule.stalls.create(source=source, lane=name, started_at=started_at, first_seen_at=now))
+        if _is_covered(rule, source, lane):
+            known = [stall for stall in stalls if stall.lane == name]
+            for stall in _find_new_stalls(rule, lane, known, successes.get(name), now):
+                stall.rule, stall.source, stall.lane, stall.first_seen_at = rule, source, name, now
+                stall.save()
+                current.append(stall)
 
-    findings = _announce(rule, [stall for stall in current if stall.lane in lanes], lanes, now, is_pager=is_pager)
+    findings = _announce(rule, current, lanes, now, is_pager=is_pager)
     if not is_pager:
-        findings += texts.describe_ends(source, moving=moving, idle=idle)
+        findings += texts.describe_ends(source, moving=moving, idle=[stall for stall in idle if not stall.is_partial])
     return findings
+
+
+def _find_new_stalls(
+    rule: AlertRule, lane: Lane, known: Sequence[Stall], succeeded_at: datetime | None, now: datetime
+) -> Iterator[Stall]:
+    """Yield the stalls that a lane has besides the known ones, without the fields that identify them."""
+    whole = next((stall for stall in known if not stall.is_partial), None)
+    if whole is None and (since := lane.stuck_since):
+        yield Stall(started_at=max(since, succeeded_at or since))
+    since = lane.failing_since
+    if since is None or succeeded_at is None or any(stall.is_partial for stall in known):
+        return
+    if since < succeeded_at and since <= now - rule.patience:
+        # The messages that are left from a stall keep its page open, and call nobody again.
+        called_at = whole.called_at if whole else None
+        yield Stall(started_at=since, is_partial=True, is_announced=bool(called_at), called_at=called_at)
 
 
 def _is_covered(rule: AlertRule, source: str, lane: Lane) -> bool:
@@ -76,6 +99,8 @@ def _is_covered(rule: AlertRule, source: str, lane: Lane) -> bool:
 
 def _is_idle(stall: Stall, lane: Lane | None, now: datetime) -> bool:
     """Return True if a stall has no work left. Once it is announced, running messages and its letters are work too."""
+    if stall.is_partial and lane and not (lane.failing_since and lane.failing_since <= now - stall.rule.patience):
+        lane = None  # Its other messages are no part of this stall.
     if not stall.is_announced:
         return lane is None or lane.stuck_since is None
     return lane is None and not has_unfinished_letters(stall.source, stall.lane, stall.started_at, now)
@@ -104,14 +129,18 @@ def _find_news(
     rule: AlertRule, stalls: Sequence[Stall], lanes: Mapping[str, Lane], now: datetime, *, at: datetime, is_pager: bool
 ) -> dict[Stall, Call | None]:
     """Return the stalls that are news by the time `at`, each with the reason why it needs a person, if it does."""
-    stalls = [stall for stall in stalls if stall.started_at <= at - STALLED_AFTER]
+    stalls = [stall for stall in stalls if stall.started_at <= at - STALLED_AFTER or stall.is_partial]
     policies = list(RecoveryPolicy.objects.all()) if stalls else []
     tells_all = not is_pager and rule.scope == IncidentScope.ALL
     news: dict[Stall, Call | None] = {}
     for stall in stalls:
         lane = lanes[stall.lane]
-        if not lane.failing or lane.is_overdue(now):
+        if stall.is_partial:
+            news[stall] = Call.UNFINISHED
+        elif lane.is_overdue(now if lane.failing else at):
             news[stall] = Call.OVERDUE
+        elif not lane.failing:
+            continue
         elif not lane.is_outage(policies):
             news[stall] = Call.FAILING
         elif stall.started_at <= at - rule.patience:

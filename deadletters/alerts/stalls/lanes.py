@@ -31,9 +31,9 @@ from queues.workers import heartbeat
 
 STALLED_AFTER = timedelta(minutes=5)
 MOVING_FOR = timedelta(minutes=1)
-"""For this long after a success, a lane is not read. That spares the busy ones."""
+"""For this long after a success, a lane without failed attempts is not read. That spares the busy ones."""
 SCAN_LIMIT = 1_000
-"""The most lanes of a queue, and the most due and retrying messages of each, that a check reads."""
+"""The most lanes of a queue, and the most messages at either end of each, that a check reads."""
 MAX_ERRORS = 10
 """A lane with more different errors than this is not in an outage."""
 MAX_LETTERS = 100
@@ -57,6 +57,7 @@ class Messages:
     message_id: UUID
     since: datetime
     due_at: datetime | None
+    last_due_at: datetime
 
     @cached_property
     def oldest(self) -> MessageDetail | None:
@@ -108,6 +109,10 @@ class Lane:
         return [each for each in self.messages if each.state in (State.FAILING, State.UNREACHABLE)]
 
     @property
+    def failing_since(self) -> datetime | None:
+        return min((each.since for each in self.failing), default=None)
+
+    @property
     def is_running(self) -> bool:
         return any(each.due_at is None for each in self.messages)
 
@@ -122,20 +127,22 @@ class Lane:
         return None if self.is_running else min(each.due_at for each in self.messages if each.due_at)
 
     def is_overdue(self, now: datetime) -> bool:
-        """Return True if nothing has made the attempts that are due."""
-        return self.due_at is not None and self.due_at <= now - STALLED_AFTER
+        """Return True if work waits, and nothing has tried it lately. A recent failure has a recent retry time."""
+        due_times = [each.last_due_at for each in self.failing or self.messages]
+        return not self.is_running and max(due_times) <= now - STALLED_AFTER
 
     def is_outage(self, policies: Sequence[RecoveryPolicy]) -> bool:
         return 0 < len(self.failing) <= MAX_ERRORS and all(each.is_outage(policies) for each in self.failing)
 
 
 def find_lanes(source: str, now: datetime) -> dict[str, Lane]:
-    """Return the lanes of a queue that have work and no recent success, by name.
+    """Return the lanes of a queue that have work, by name, except those that only succeed.
 
     Paused lanes are left out, and so are notifications and the recoveries of other sources.
     """
     moving = select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
-    skipped = list(moving.values_list("task", flat=True))
+    failing = select_counts(source, now, now).filter(failed_attempts__gt=0)
+    skipped = list(moving.exclude(task__in=failing.values("task")).values_list("task", flat=True))
     until = now + timedelta(seconds=conf().backoff_max_seconds)
     sql = f"SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s) l"  # noqa: S608 - a constant
     by_name = defaultdict(list)

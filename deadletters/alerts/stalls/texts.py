@@ -35,6 +35,7 @@ class Call(StrEnum):
     FAILING = "Messages keep failing, and not because of an outage, so fix the cause or roll back."
     OVERDUE = "Messages are due, but no worker runs them, so check the workers."
     LONG_OUTAGE = "The outage has not cleared in {minutes:,} min, so check its cause. Retries continue."
+    UNFINISHED = "A message is still failing after {minutes:,} min, although others succeed, so check its error."
 
 
 def get_key(source: str) -> str:
@@ -119,7 +120,8 @@ def _describe_workers() -> str:
 
 
 def _describe_lane(stall: Stall, lane: Lane, backlog: int | None, now: datetime) -> Iterator[str]:
-    facts = [f"{mask_text(lane.name)} has had no success since {format_time(stall.started_at)}."]
+    state = "a message that has been failing" if stall.is_partial else "had no success"
+    facts = [f"{mask_text(lane.name)} has {state} since {format_time(stall.started_at)}."]
     if backlog is not None:
         facts.append(f"Messages queued: {backlog:,}.")
     counts = select_counts(stall.source, stall.started_at, now).filter(

@@ -11,6 +11,7 @@ from deadletters.models import AlertRule, DeadLetter, Disposition, IncidentScope
 from queues import Delay, Terminal, append_event, handles, projects, publish, send
 from queues.core.exceptions import NotReady
 from queues.core.sources import INBOX, OUTBOX, STOPPED_UNTIL
+from queues.drainer import drain_inline
 from queues.models import InboxMessage, Stream
 from queues.perspectives import subscribe
 from queues.transports.inbox import InboxTransport
@@ -239,6 +240,31 @@ def test_type_with_other_successes_is_not_stalled(timeline):
     assert TaskCount.objects.aggregate(total=Sum("failed_attempts")) == {"total": 4}
 
 
+@pytest.mark.slow
+def test_message_that_never_runs_out_of_attempts_calls_a_person_after_the_hour_although_others_succeed(timeline):
+    handles(ORDER)(lambda message: 1 / message.payload)
+    send(ORDER, 0, max_attempts=100)
+
+    timeline.run(80, lambda: send(ORDER, 1), step=10)
+    InboxMessage.objects.all().delete()
+    timeline.check()
+
+    assert timeline.get_pages() == [(70, "trigger"), (80, "resolve")]
+    assert "although others succeed" in timeline.get_titles()[0]
+
+
+def test_new_message_is_not_overdue_because_its_type_has_long_been_stalled(timeline, orders):
+    orders.error = ConnectionRefusedError()
+    orders.place(max_attempts=3)
+    timeline.run(15, step=5)
+    assert not InboxMessage.objects.exists()
+
+    orders.place()
+    timeline.check()
+
+    assert timeline.get_pages() == []
+
+
 def test_scheduled_stopped_and_blocked_work_is_not_stalled(timeline, orders):
     orders.error = Terminal("Declined")
     orders.place(stream="order-1")
@@ -305,16 +331,29 @@ def test_work_behind_a_running_message_is_stalled_only_if_that_keeps_failing(tim
     assert len(timeline.get_pages()) == pages
 
 
-def test_failures_behind_a_backlog_are_seen(timeline, orders, monkeypatch):
+@pytest.mark.parametrize("has_streams", [False, True])
+def test_slow_outage_behind_a_backlog_is_seen_and_not_blamed_on_the_workers(timeline, orders, monkeypatch, has_streams):
     monkeypatch.setattr(lanes, "SCAN_LIMIT", 2)
-    orders.place()
-    drain()
-    for _ in range(3):
-        orders.place()
+    orders.error = ConnectionResetError()
+    for number in range(6):
+        orders.place(stream=f"order-{number}" if has_streams else None)
+    timeline.wait(10)
+    drain_inline(INBOX, should_stop=iter([False, False, *[True] * 100]).__next__)
+    assert InboxMessage.objects.filter(attempts=1).count() == 1
+    timeline.wait(2)
 
-    (lane,) = lanes.find_lanes(INBOX, InboxMessage.objects.latest("position").scheduled_for).values()
+    timeline.check()
 
-    assert len(lane.failing) == 1
+    assert timeline.get_titles() == [f"Retrying automatically. Stall of the type {ORDER}"]
+
+
+def test_page_is_resolved_when_its_rule_no_longer_covers_the_queue(timeline, orders):
+    timeline.run(10, orders.place, step=5)
+
+    AlertRule.objects.update(source=OUTBOX)
+    timeline.check()
+
+    assert timeline.get_pages() == [(5, "trigger"), (10, "resolve")]
 
 
 @pytest.mark.slow
