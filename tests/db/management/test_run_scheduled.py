@@ -20,7 +20,7 @@ from tests.support.queued import create_message
 from tests.support.scheduling import create_due_letter, refreshed
 from tests.support.shell import parse_json_lines, run
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 
 def get_failed_tasks(result):

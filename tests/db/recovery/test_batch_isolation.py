@@ -88,6 +88,7 @@ def test_run_reports_a_locked_letter(operator):
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("automatic_default")
 def test_policy_update_does_not_wait_for_a_locked_letter():
     locked, unlocked = create_due_letter(), create_due_letter()
     PolicyUpdateJob.objects.create(cause=locked.cause)

@@ -27,7 +27,7 @@ from tests.support.runs import ALL_LETTERS, dead_letter_messages, drain_inbox, i
 from tests.support.scheduling import scan
 from tests.support.waiting import MINUTE, pass_time
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("automatic_default")]
 
 HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
 MUTE = {"muted_until": timezone.now() + timedelta(days=1)}
@@ -154,7 +154,7 @@ def test_decision_survives_a_merge(group, shop, lead, changes, is_target):
 @pytest.mark.parametrize("kind", ["schedule", "build_retry"])
 def test_automatic_run_sends_nothing_once_the_policy_is_manual(group, lead, kind):
     run_id = start(kind, lead)
-    RecoveryPolicy.objects.update(mode="manual")
+    RecoveryPolicy.objects.update(mode="manual", retries_after_deploy=False)
 
     assert finish(run_id) == {"skipped": 6}
     assert reason_counts(run_id) == {"manual": 6}

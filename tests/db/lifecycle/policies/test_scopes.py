@@ -96,6 +96,7 @@ def test_imported_letters_stay_manual_unless_a_policy_covers_them():
     assert scheduled_letter_ids() == [id_set(letters[0])]
 
 
+@pytest.mark.usefixtures("automatic_default")
 def test_types_that_fail_in_one_batch_with_one_error_follow_their_own_policies():
     opt_out("billing.*")
     opt_in("sms.*", max_recoveries=0)

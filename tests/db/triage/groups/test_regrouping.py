@@ -321,6 +321,7 @@ def get_decisions(errors):
 
 
 @pytest.mark.sweep
+@pytest.mark.usefixtures("automatic_default")
 @EVERY_MUTE
 @pytest.mark.parametrize("muted", [0, 1], ids=["target", "source"])
 def test_mute_survives_merging_and_unmerging(groups, operator, mute, decision, muted):
