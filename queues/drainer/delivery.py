@@ -1,7 +1,7 @@
 """A claimed message on its way through the drainer, and the result of delivering it."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from fnmatch import fnmatchcase
@@ -51,6 +51,7 @@ class Delivery:
         may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
         event_type: The type of a perspective's event, once its body has been read.
+        hide_secrets: For a hook, hides the secrets of its letter. Nothing could find those in the hook's own message.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
     """
@@ -67,6 +68,7 @@ class Delivery:
     runs_once: bool = False
     has_logged_error: bool = False
     event_type: str | None = None
+    hide_secrets: Callable[[str], str] | None = None
     thread_id: int | None = None
     scopes: Scopes | None = None
 
@@ -142,7 +144,9 @@ class Delivery:
         result = self.result(OutcomeKind.UNCONFIRMED if is_unconfirmed else decision.kind)
         result.attempts = attempts
         result.cause, result.reason, result.delay = decision.cause, decision.reason, decision.delay
-        result.failure = attribution(error)
+        result.failure = failure = attribution(error)
+        if hide := self.hide_secrets:
+            result.failure = replace(failure, message=hide(failure.message), trace=hide(failure.trace))
         if type(error) is TimeLimitExceeded:
             result.timeout = f"{self.row.message_type}: {error}"
             if not self.may_repeat:

@@ -12,7 +12,8 @@ from queues.conf import conf, dead_letter_store
 from queues.core import tracing, tuning
 from queues.core.calling import call
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.exceptions import PayloadUnreadable
+from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
+from queues.core.hooks import DeadLetter
 from queues.core.messages import Message, MessageMeta
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, Skipped
 from queues.core.payloads import decode_payload, read_metadata
@@ -104,10 +105,17 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         if queue.perspective:
             return _prepare_event(delivery, queue.perspective, body)
         message = _build_message(delivery, body, handler.type)
-        argument = hooks.parse_dead_letter(message) if handler.hook_for else message
+        argument = _prepare_hook(delivery, message) if handler.hook_for else message
         return _with_tracing(partial(call, handler.function, argument), message)
     except PayloadUnreadable as error:
         return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
+
+
+def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
+    letter = hooks.parse_dead_letter(message)
+    with suppress(DeadLetterPurged):
+        delivery.hide_secrets = letter.read().hide_secrets
+    return letter
 
 
 def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:

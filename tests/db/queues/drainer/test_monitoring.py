@@ -16,7 +16,7 @@ from sentry_sdk.integrations.logging import LoggingIntegration
 
 from deadletters.common.log_records import RecordFactory
 from deadletters.models import DeadLetter
-from queues import Delay, Terminal, handles, send
+from queues import Delay, Terminal, handles, on_dead_letter, send
 from queues.conf import dead_letter_store
 from queues.core.exceptions import NotReady
 from queues.core.sources import OUTBOX
@@ -97,6 +97,23 @@ def test_reports_have_no_secret_payload_or_locals(work, get_records, events, cap
     assert password not in output
     assert address not in output
     assert '"vars"' not in output
+
+
+def test_error_of_a_hook_hides_the_secrets_of_its_letter(get_records, events, caplog):
+    secret = secrets.token_hex(6)
+    handles(TYPE)(fail_for_good)
+
+    @on_dead_letter(TYPE)
+    def notify(letter):
+        raise Terminal("cannot use " + letter.payload["password"])
+
+    send(TYPE, {"password": secret})
+    drain()
+
+    assert "cannot use" in get_records()[-1].getMessage()
+    assert secret not in caplog.text
+    assert secret not in json.dumps(events, default=str)
+    assert not DeadLetter.objects.filter(error_text__contains=secret).exists()
 
 
 def test_error_is_withheld_if_it_cannot_be_masked(inbox, get_records, monkeypatch, configure):
