@@ -2,11 +2,13 @@
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
 import structlog
+from django.db import connection, transaction
+from psycopg.pq import TransactionStatus
 
 from deadletters.common.log_records import is_own_logging
 from queues.masking.text import mask_and_truncate, mask_text
@@ -30,10 +32,18 @@ def own_logging() -> Iterator[None]:
     """Ignore the errors of log handlers and monitors, and keep the block's records from making dead letters."""
     token = is_own_logging.set(True)
     try:
-        with suppress(Exception, SystemExit):
+        with suppress(Exception, SystemExit), _protect_transaction():
             yield
     finally:
         is_own_logging.reset(token)
+
+
+def _protect_transaction() -> AbstractContextManager[None]:
+    """Return a savepoint if a log handler that writes to the database could abort the caller's transaction."""
+    if not connection.in_atomic_block or connection.needs_rollback or connection.vendor != "postgresql":
+        return nullcontext()
+    is_usable = connection.connection and connection.connection.info.transaction_status == TransactionStatus.INTRANS
+    return transaction.atomic() if is_usable else nullcontext()
 
 
 class _Output:

@@ -91,7 +91,7 @@ def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> Non
     if scopes:
         sentry.drop_log_events(scopes)
     with own_logging():  # Sentry gets its event even if a log handler fails.
-        template = "%s failed for good (message %s, %s): %s"
+        template = "%s became a dead letter (message %s, %s): %s"
         logger.error(template, title, fields["message_id"], fields["cause"], failure.text, extra=extra)
     if scopes:
         sentry.capture(failure, scopes, title=title, tags={f"queues.{name}": value for name, value in fields.items()})

@@ -193,14 +193,6 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
     if dead_letter_id is None:
         raise LeaseLost
     hooks.wake()
-    log.info(
-        "dead_lettered",
-        source=message.source,
-        message_id=str(message.source_id),
-        dead_letter_id=str(dead_letter_id),
-        cause=str(message.cause),
-        attempt=message.attempts,
-    )
 
 
 def _build_retry(result: Result) -> dict[str, Any]:

@@ -203,7 +203,7 @@ def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplo
 
     assert not crawler.leaks, json.dumps(crawler.leaks, indent=2)
     assert alerts
-    assert "dead_lettered" in caplog.text
+    assert "became a dead letter" in caplog.text
     forbidden = {name for name, rule in ACCESS_RULES.items() if rule.permissions == (permissions.REVEAL,)}
     routes = {f"deadletters:{pattern.name}" for pattern in urls.urlpatterns if pattern.name not in forbidden}
     routes |= {f"deadletters_api:{each.name}" for each in api_urls.endpoints if each.name not in WORKER_API_RULES}

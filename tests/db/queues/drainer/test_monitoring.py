@@ -3,6 +3,7 @@
 import json
 import logging
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -10,7 +11,7 @@ import pytest
 import sentry_sdk
 import structlog
 from django.conf import settings
-from django.db import transaction
+from django.db import Error, connection, transaction
 from opentelemetry import baggage, context
 from sentry_sdk.integrations.logging import LoggingIntegration
 
@@ -20,6 +21,7 @@ from queues import Delay, Terminal, handles, on_dead_letter, send
 from queues.conf import dead_letter_store
 from queues.core.exceptions import NotReady
 from queues.core.sources import OUTBOX
+from queues.logs import get_logger
 from queues.models import InboxMessage
 from tests.support.draining import drain
 from tests.support.sources import DESTINATION, TYPE, always_fail
@@ -263,6 +265,26 @@ def test_failing_monitor_changes_no_outcome(inbox, events, broken, monkeypatch, 
     assert inbox.payloads == ["bad", "good", "bad"]
     assert (DeadLetter.objects.get().error_line, inbox.rows()) == ("ValueError: attempt 2", [])
     assert len(events) == (broken in ("emit", "filter"))
+
+
+def test_log_handler_whose_insert_fails_does_not_abort_the_transaction(inbox):
+    class DatabaseHandler(logging.Handler):
+        def emit(self, record):
+            with suppress(Error), connection.cursor() as cursor:
+                cursor.execute("INSERT INTO missing_log_table VALUES (1)")
+
+    handler = DatabaseHandler()
+    inbox.side_effect = fail_for_good
+    inbox.put("order")
+    logging.getLogger().addHandler(handler)
+    try:
+        with transaction.atomic():
+            get_logger("queues.test").warning("in_transaction")
+            drain()
+    finally:
+        logging.getLogger().removeHandler(handler)
+
+    assert DeadLetter.objects.count() == 1
 
 
 def test_stand_alone_json_log_has_the_fields(inbox, get_records):

@@ -231,7 +231,7 @@ def test_secrets_are_not_in_logs_or_command_output(secret_letter, caplog, capfd,
 
     out, err = capfd.readouterr()
     assert DeadLetter.objects.count() == 3
-    assert "dead_lettered" in caplog.text + out + err
+    assert "became a dead letter" in caplog.text + out + err
     assert find_leaks(caplog.text + out + err + output.getvalue()) == []
 
 
