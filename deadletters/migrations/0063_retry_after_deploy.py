@@ -4,6 +4,7 @@ Policies that people have made, edited or deleted keep their effect, and no lett
 The statements call no SQL functions of ours.
 """
 
+from copy import copy
 from typing import Any
 
 from django.db import migrations, models
@@ -14,6 +15,8 @@ BUILT_IN_SOURCES = ("", "wh_inbox", "wh_outbox", "wh_perspective_events")
 EXHAUSTED = "attempts_exhausted"
 MANUAL = ("manual", 10, 60)
 CATCH_ALL = (EXHAUSTED, None)
+NOT_READY, TRANSPORT_EXCEPTION = 1, 2
+SELECTORS = ("source", "message_type", "error_class", "error_code", "cause")
 
 OLD_DEFAULTS = {
     # (cause, failure reason): (mode, limit, first delay)
@@ -85,13 +88,38 @@ def get_default_key(policy: Any) -> tuple[str, int | None] | None:
     return key if policy.is_default and is_general and key in OLD_DEFAULTS else None
 
 
+def is_unedited(policy: Any) -> bool:
+    key = get_default_key(policy)
+    return key is not None and OLD_DEFAULTS[key] == (policy.mode, policy.max_recoveries, policy.first_delay_seconds)
+
+
+def cover_refused_connections(policies: list[Any]) -> list[Any]:
+    """Return the policies, with a copy for NOT_READY of each that a person has set up for TRANSPORT_EXCEPTION.
+
+    A refused connection had the second reason, and now has the first. A copy replaces an unedited default.
+    """
+    result = list(policies)
+    for policy in policies:
+        if policy.failure_reason != TRANSPORT_EXCEPTION or policy.source not in BUILT_IN_SOURCES or is_unedited(policy):
+            continue
+        twins = [
+            other
+            for other in result
+            if other.failure_reason == NOT_READY
+            and all(getattr(other, name) == getattr(policy, name) for name in SELECTORS)
+        ]
+        if all(map(is_unedited, twins)):
+            twin = copy(policy)
+            twin.pk, twin.name, twin.failure_reason = None, f"{policy.name[:85]} (not served)", NOT_READY
+            result = [other for other in result if other not in twins]
+            result.insert(result.index(policy) + 1, twin)
+    return result
+
+
 def convert_list(policies: list[Any]) -> list[Any]:
     """Convert policies, and return those that stay."""
     unedited = {
-        key: policy
-        for policy in policies
-        if (key := get_default_key(policy))
-        and OLD_DEFAULTS[key] == (policy.mode, policy.max_recoveries, policy.first_delay_seconds)
+        key: policy for policy in policies if policy.pk and (key := get_default_key(policy)) and is_unedited(policy)
     }
     for policy in policies:
         is_built_in = policy.source in BUILT_IN_SOURCES and policy.cause not in ("imported", "expired")
@@ -114,13 +142,14 @@ def convert_policies(apps: Any, schema_editor: Any) -> None:
     old_limits = dict(stored.values_list("pk", "max_recoveries"))
     if not old_limits:  # A new database gets its defaults after the last migration.
         return
-    policies = convert_list(list(stored.order_by("is_default", "position", "id")))
-    stored.exclude(pk__in=[policy.pk for policy in policies]).delete()
-    for position, policy in enumerate(policy for policy in policies if policy.is_default):
-        policy.position = position
+    policies = convert_list(cover_refused_connections(list(stored.order_by("is_default", "position", "id"))))
+    stored.exclude(pk__in=[policy.pk for policy in policies if policy.pk]).delete()
+    for is_default in (False, True):
+        for position, policy in enumerate(policy for policy in policies if policy.is_default == is_default):
+            policy.position = position
     for policy in policies:
-        policy.save()
-    raised = [policy.pk for policy in policies if policy.max_recoveries > old_limits[policy.pk]]
+        policy.save(using=alias)
+    raised = [policy.pk for policy in policies if policy.max_recoveries > old_limits.get(policy.pk, 3)]
     schema_editor.execute(HOLD_LEFT_ALONE, [raised])
     apps.get_model("deadletters", "PolicyUpdateJob").objects.using(alias).create(cause=EXHAUSTED)
 

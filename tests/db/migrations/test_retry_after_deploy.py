@@ -91,6 +91,22 @@ def test_edited_default_is_kept_and_a_deleted_one_stays_deleted():
     assert not RecoveryPolicy.objects.filter(failure_reason=FailureReason.TRANSPORT_NOT_READY).exists()
 
 
+@pytest.mark.parametrize("is_default", [False, True])
+def test_policy_for_transport_exceptions_still_covers_a_refused_connection(is_default):
+    reason = {"failure_reason": FailureReason.TRANSPORT_EXCEPTION}
+    if is_default:
+        RecoveryPolicy.objects.filter(**reason).update(mode="manual")
+    else:
+        create_policy(message_type="", mode="manual", **reason)
+
+    migrate()
+
+    decision = get_decision(create_letter(failure_reason=FailureReason.TRANSPORT_NOT_READY))
+    assert decision.policy_name.endswith("(not served)")
+    assert decision.max_recoveries is None
+    assert decision.deploy_retry is DeployRetry.OFF
+
+
 def test_edited_catch_all_gains_no_letters():
     CATCH_ALL.update(max_recoveries=5)
 
