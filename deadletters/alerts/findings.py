@@ -119,7 +119,7 @@ def _describe_retry(finding: Finding) -> str:
     if finding.retry_at:
         sentences.append(f"A retry is due at {format_time(finding.retry_at)}.")
     if finding.calls_at:
-        sentences.append(f"Work that is unfinished at {format_time(finding.calls_at)} needs a person.")
+        sentences.append(f"Work that is unfinished at {format_time(finding.calls_at)} will need a person.")
     return " ".join(sentences)
 
 

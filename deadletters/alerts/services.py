@@ -12,7 +12,7 @@ from deadletters.alerts import channels
 from deadletters.alerts.channels import Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
 from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.alerts.findings import MOVING, NO_ACTION, RESOLVED, Finding, build_notification, summarize
+from deadletters.alerts.findings import NO_ACTION, RESOLVED, Finding, build_notification, summarize
 from deadletters.alerts.incidents.announcements import check_incidents
 from deadletters.alerts.stalls.announcements import check_stalls, finish_stalls, list_paged_lanes
 from deadletters.base.timeouts import statement_timeout
@@ -73,7 +73,7 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
     now, is_pager = database_now(), channels.is_pager(rule.channel)
     if rule.kind == AlertKind.INCIDENT:
         findings = [*_check_beat(rule, now), *check_stalls(rule, now, is_pager=is_pager)]
-        findings += check_incidents(rule, now, is_pager=is_pager, paged_lanes=list_paged_lanes(rule))
+        findings += check_incidents(rule, now, is_pager=is_pager, paged_lanes=list_paged_lanes(rule, now))
         findings += finish_stalls(rule)
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
@@ -90,12 +90,10 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     if (rule.source and not is_queue(rule.source)) or periodic.is_beat_stopped() == alert.exists():
         return []
     if alert.delete()[0]:
-        return [Finding(key=BEAT, action=MOVING, summary="Celery beat is running again", path=path, is_success=True)]
+        return [Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path, is_success=True)]
     rule.alerts.create(key=BEAT, last_seen_at=now)
-    detail = (
-        "Its ticks no longer reach the workers, which do the periodic work meanwhile. Your own schedules do not run."
-    )
-    return [Finding(key=BEAT, action="Start Celery beat", summary="It has stopped", detail=detail, path=path)]
+    detail = "Start it again. Until then, the workers retry and recover messages, but your own schedules do not run."
+    return [Finding(key=BEAT, action="Action needed", summary="Celery beat has stopped", detail=detail, path=path)]
 
 
 def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:

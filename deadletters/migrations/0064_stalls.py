@@ -45,7 +45,7 @@ class Migration(migrations.Migration):
                     django.core.validators.MinValueValidator(1),
                     django.core.validators.MaxValueValidator(525600),
                 ],
-                verbose_name="call a person after",
+                verbose_name="call a person after (minutes)",
             ),
         ),
         migrations.AddField(
@@ -93,7 +93,10 @@ class Migration(migrations.Migration):
                 (
                     "rule",
                     models.ForeignKey(
-                        on_delete=django.db.models.deletion.CASCADE, related_name="stalls", to="deadletters.alertrule"
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="stalls",
+                        to="deadletters.alertrule",
                     ),
                 ),
             ],
@@ -101,6 +104,7 @@ class Migration(migrations.Migration):
                 "db_table": "deadletters_stalls",
                 "default_permissions": (),
                 "required_db_vendor": "postgresql",
+                "indexes": [models.Index(fields=["rule", "source"], name="deadletters_stalls_queue")],
             },
         ),
         migrations.RunPython(forwards, migrations.RunPython.noop),

@@ -62,7 +62,7 @@ class AlertRule(models.Model):
         help_text=_("For a spike, the number of letters of one group within the window."),
     )
     outage_minutes = models.PositiveIntegerField(
-        "call a person after",
+        "call a person after (minutes)",
         default=60,
         db_default=60,
         validators=[MinValueValidator(1), MaxValueValidator(525_600)],
@@ -80,7 +80,7 @@ class AlertRule(models.Model):
         return self.name
 
     @property
-    def patience(self) -> timedelta:
+    def outage_time(self) -> timedelta:
         return timedelta(minutes=self.outage_minutes)
 
 
@@ -183,14 +183,15 @@ class Stall(models.Model):
     Attributes:
         lane: The message type, destination or perspective. Not masked.
         started_at: When its work began to fail or wait, or its last success if that is later.
-        is_partial: Other messages of the lane succeed, but one has been failing for the rule's `outage_minutes`.
+        is_partial: Other messages of the lane succeed, but some have been failing for the rule's `outage_minutes`, or are
+            left from a stall that has called a person.
         first_seen_at: When a check first saw it.
         called_at: When the rule said that it needs a person.
         has_ended: It has had a success, or has no work left. The same check deletes the row.
     """
 
     id = models.BigAutoField(primary_key=True)
-    rule = models.ForeignKey(AlertRule, models.CASCADE, related_name="stalls")
+    rule = models.ForeignKey(AlertRule, models.CASCADE, db_index=False, related_name="stalls")
     source = models.TextField()
     lane = models.TextField()
     started_at = models.DateTimeField()
@@ -204,3 +205,4 @@ class Stall(models.Model):
         db_table = "deadletters_stalls"
         required_db_vendor = "postgresql"
         default_permissions = ()
+        indexes = [models.Index(name="deadletters_stalls_queue", fields=["rule", "source"])]

@@ -168,7 +168,7 @@ def _update_tasks(incident: Incident, progress: Progress, now: datetime, *, is_p
         for task, since in progress.failing_since.items()
         # A retry may fail, so a page stays open until its work is finished or set aside.
         if task not in progress.person_waits
-        and (since <= now - incident.rule.patience or (is_pager and task in called))
+        and (since <= now - incident.rule.outage_time or (is_pager and task in called))
     ]
     incident.named_tasks, incident.overdue_tasks = sorted(progress.person_waits), sorted(overdue)
     return [task for task in progress.person_waits if task not in named] + [

@@ -72,7 +72,7 @@ def describe_news(incident: Incident, group: FailureGroup | None, progress: Prog
         topic=_get_topic(news),
         counts=progress.counts,
         retry_at=progress.retry_at,
-        calls_at=failing_since and failing_since + incident.rule.patience,
+        calls_at=failing_since and failing_since + incident.rule.outage_time,
         is_success=news.is_end and finished == progress.counts.total(),
     )
 

@@ -9,7 +9,7 @@ from deadletters.alerts.conditions import matches_type
 from deadletters.alerts.findings import Finding
 from deadletters.alerts.stalls import texts
 from deadletters.alerts.stalls.lanes import STALLED_AFTER, Lane, find_lanes, get_last_successes, has_unfinished_letters
-from deadletters.alerts.stalls.texts import Call
+from deadletters.alerts.stalls.texts import Trouble
 from deadletters.base.timeouts import is_timeout
 from deadletters.models import Alert, AlertRule, IncidentScope, RecoveryPolicy, Stall
 from queues.core.sources import INBOX, SOURCES
@@ -20,10 +20,10 @@ log = get_logger(__name__)
 
 CONFIRMED_AFTER = timedelta(seconds=20)
 """While there are workers, two checks must see a stall. Work that has just been resumed or unblocked looks overdue."""
-TOGETHER = timedelta(minutes=2)
+JOIN_WITHIN = timedelta(minutes=2)
 """The lanes that would be announced within this time of another one join its notification."""
 SHARES_PAGE_FOR = timedelta(hours=1)
-"""The letters of a stall share its page if it was this young when they called. An older page may wake nobody."""
+"""The letters of a stall share its page until the page is this old. After that, it may wake nobody."""
 
 
 def check_stalls(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
@@ -82,9 +82,9 @@ def _find_new_stalls(
     since = lane.failing_since
     if since is None or succeeded_at is None or any(stall.is_partial for stall in known):
         return
-    if since < succeeded_at and since <= now - rule.patience:
-        # The messages that are left from a stall keep its page open, and call nobody again.
-        called_at = whole.called_at if whole else None
+    # The messages that are left from a stall keep its page open, which they could otherwise soon reopen.
+    called_at = whole.called_at if whole else None
+    if since < succeeded_at and (called_at or since <= now - rule.outage_time):
         yield Stall(started_at=since, is_partial=True, is_announced=bool(called_at), called_at=called_at)
 
 
@@ -99,7 +99,8 @@ def _is_covered(rule: AlertRule, source: str, lane: Lane) -> bool:
 
 def _is_idle(stall: Stall, lane: Lane | None, now: datetime) -> bool:
     """Return True if a stall has no work left. Once it is announced, running messages and its letters are work too."""
-    if stall.is_partial and lane and not (lane.failing_since and lane.failing_since <= now - stall.rule.patience):
+    cutoff = stall.first_seen_at if stall.is_announced else now - stall.rule.outage_time
+    if stall.is_partial and lane and not (lane.failing_since and lane.failing_since <= cutoff):
         lane = None  # Its other messages are no part of this stall.
     if not stall.is_announced:
         return lane is None or lane.stuck_since is None
@@ -115,9 +116,9 @@ def _announce(
         stalls = [stall for stall in stalls if stall.first_seen_at <= now - CONFIRMED_AFTER]
     if not _find_news(rule, stalls, lanes, now, at=now, is_pager=is_pager):
         return []
-    news = _find_news(rule, stalls, lanes, now, at=now + TOGETHER, is_pager=is_pager)
-    for stall, call in news.items():
-        stall.is_announced, stall.called_at = True, now if call else None
+    news = _find_news(rule, stalls, lanes, now, at=now + JOIN_WITHIN, is_pager=is_pager)
+    for stall, trouble in news.items():
+        stall.is_announced, stall.called_at = True, now if trouble else None
         stall.save()
     finding = texts.describe_stalls(rule, news, lanes, now)
     if is_pager:
@@ -127,39 +128,36 @@ def _announce(
 
 def _find_news(
     rule: AlertRule, stalls: Sequence[Stall], lanes: Mapping[str, Lane], now: datetime, *, at: datetime, is_pager: bool
-) -> dict[Stall, Call | None]:
+) -> dict[Stall, Trouble | None]:
     """Return the stalls that are news by the time `at`, each with the reason why it needs a person, if it does."""
     stalls = [stall for stall in stalls if stall.started_at <= at - STALLED_AFTER or stall.is_partial]
     policies = list(RecoveryPolicy.objects.all()) if stalls else []
     tells_all = not is_pager and rule.scope == IncidentScope.ALL
-    news: dict[Stall, Call | None] = {}
+    news: dict[Stall, Trouble | None] = {}
     for stall in stalls:
         lane = lanes[stall.lane]
+        if lane.is_set_aside(now):
+            continue
         if stall.is_partial:
-            news[stall] = Call.UNFINISHED
+            news[stall] = Trouble.UNFINISHED
         elif lane.is_overdue(now if lane.failing else at):
-            news[stall] = Call.OVERDUE
+            news[stall] = Trouble.OVERDUE
         elif not lane.failing:
             continue
         elif not lane.is_outage(policies):
-            news[stall] = Call.FAILING
-        elif stall.started_at <= at - rule.patience:
-            news[stall] = Call.LONG_OUTAGE
+            news[stall] = Trouble.FAILING
+        elif stall.started_at <= at - rule.outage_time:
+            news[stall] = Trouble.LONG_OUTAGE
         elif tells_all and not stall.is_announced:
             news[stall] = None
     return news
 
 
-def list_paged_lanes(rule: AlertRule) -> set[tuple[str, str]]:
+def list_paged_lanes(rule: AlertRule, now: datetime) -> set[tuple[str, str]]:
     """Return the source and lane of each stall whose letters share the page of its queue."""
-    opened_at = dict(rule.alerts.values_list("key", "last_seen_at"))
-    return {
-        (stall.source, stall.lane)
-        for stall in rule.stalls.all()
-        if stall.called_at
-        and (page_opened_at := opened_at.get(texts.get_key(stall.source)))
-        and stall.called_at < page_opened_at + SHARES_PAGE_FOR
-    }
+    keys = set(rule.alerts.filter(last_seen_at__gt=now - SHARES_PAGE_FOR).values_list("key", flat=True))
+    called = rule.stalls.filter(called_at__isnull=False).values_list("source", "lane")
+    return {(source, lane) for source, lane in called if texts.get_key(source) in keys} if keys else set()
 
 
 def finish_stalls(rule: AlertRule) -> list[Finding]:

@@ -9,24 +9,27 @@ from functools import cached_property
 from uuid import UUID
 
 from django.core.exceptions import ObjectDoesNotExist
-from django.db.models import Max, QuerySet
+from django.db.models import Max, Q, QuerySet
 
 from deadletters.alerts.channels import DESTINATION_PREFIX
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
 from deadletters.contents.errors.fingerprints import Fingerprint, compute_fingerprint
 from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies, decide
 from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import DeadLetter, RecoveryPolicy, TaskCount
+from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, TaskCount
+from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.queues.queries import pauses
 from deadletters.triage.queues.queries.detail import MessageDetail, get_message
 from queues.conf import conf
 from queues.core.dead_letters import CONNECTOR_PREFIX
+from queues.core.exceptions import NoRoute, NotReady
 from queues.core.outcomes import OUTAGE_REASONS, Cause, FailureReason
 from queues.core.registry import registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.db import fetch_all
 from queues.models import Perspective, PerspectiveSubscription, Source
 from queues.models.events import Stage
+from queues.transports.routes import get_transport
 from queues.workers import heartbeat
 
 STALLED_AFTER = timedelta(minutes=5)
@@ -72,16 +75,35 @@ class Messages:
         """The oldest message's error, without the secrets of its payload."""
         if not self.oldest or not self.oldest.error:
             return None
-        return compute_fingerprint(self.oldest.error, cause=Cause.ATTEMPTS_EXHAUSTED, reason=self._letter_reason)
+        return compute_fingerprint(
+            self.oldest.error,
+            cause=Cause.ATTEMPTS_EXHAUSTED,
+            reason=self._letter_reason,
+            message_type=self.oldest.message_type,
+        )
 
     @property
     def _letter_reason(self) -> int:
         is_known = self.failure_reason not in (None, FailureReason.UNKNOWN)
         return self.failure_reason if self.failure_reason and is_known else FailureReason.MAX_ATTEMPTS_EXCEEDED
 
+    def is_set_aside(self, now: datetime) -> bool:
+        """Return True if the group that the oldest message's letter would join is muted or held."""
+        if not self.error:
+            return False
+        covers_source = Q(held_sources=None) | Q(held_sources__contains=[self.source])
+        groups = FailureGroup.objects.filter(
+            Q(IsFullyMuted(now, self.source)) | Q(covers_source, held_at__isnull=False)
+        )
+        return groups.filter(
+            fingerprints__fingerprint=self.error.value, fingerprints__version=self.error.version
+        ).exists()
+
     def is_outage(self, policies: Sequence[RecoveryPolicy]) -> bool:
         """Return True if the classifiers blame a dependency, or a policy would recover the letter."""
-        if self.state == State.UNREACHABLE or self.failure_reason in OUTAGE_REASONS:
+        if self.state == State.UNREACHABLE:
+            return _has_transport(self.lane)
+        if self.failure_reason in OUTAGE_REASONS:
             return True
         if not self.oldest:  # It may have been the only one. The next check tells.
             return True
@@ -131,8 +153,20 @@ class Lane:
         due_times = [each.last_due_at for each in self.failing or self.messages]
         return not self.is_running and max(due_times) <= now - STALLED_AFTER
 
+    def is_set_aside(self, now: datetime) -> bool:
+        return 0 < len(self.failing) <= MAX_ERRORS and all(each.is_set_aside(now) for each in self.failing)
+
     def is_outage(self, policies: Sequence[RecoveryPolicy]) -> bool:
         return 0 < len(self.failing) <= MAX_ERRORS and all(each.is_outage(policies) for each in self.failing)
+
+
+def _has_transport(destination: str) -> bool:
+    """Return False if the route is missing or cannot be loaded. That is a bad deploy, and will not clear by itself."""
+    try:
+        get_transport(destination)
+    except (NoRoute, NotReady):
+        return False
+    return True
 
 
 def find_lanes(source: str, now: datetime) -> dict[str, Lane]:

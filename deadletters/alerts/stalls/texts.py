@@ -29,10 +29,10 @@ _MODELS = {INBOX: InboxMessage, OUTBOX: OutboxMessage, PERSPECTIVES: Perspective
 _NOUNS = {INBOX: "type", OUTBOX: "destination", PERSPECTIVES: "perspective"}
 
 
-class Call(StrEnum):
+class Trouble(StrEnum):
     """Why a stall needs a person."""
 
-    FAILING = "Messages keep failing, and not because of an outage, so fix the cause or roll back."
+    FAILING = "Its messages keep failing, and the error is not an outage. Fix it or roll back."
     OVERDUE = "Messages are due, but no worker runs them, so check the workers."
     LONG_OUTAGE = "The outage has not cleared in {minutes:,} min, so check its cause. Retries continue."
     UNFINISHED = "A message is still failing after {minutes:,} min, although others succeed, so check its error."
@@ -44,7 +44,7 @@ def get_key(source: str) -> str:
 
 
 def describe_stalls(
-    rule: AlertRule, news: Mapping[Stall, Call | None], lanes: Mapping[str, Lane], now: datetime
+    rule: AlertRule, news: Mapping[Stall, Trouble | None], lanes: Mapping[str, Lane], now: datetime
 ) -> Finding:
     """Return the finding for stalls of one queue. Those that need a person come first."""
     stalls = sorted(news, key=lambda stall: (news[stall] is None, stall.started_at))
@@ -60,25 +60,29 @@ def describe_stalls(
     return Finding(
         key=get_key(source),
         action=RETRYING,
-        waits={mask_text(stall.lane): call.format(minutes=rule.outage_minutes) for stall, call in news.items() if call},
+        waits={
+            mask_text(stall.lane): trouble.format(minutes=rule.outage_minutes)
+            for stall, trouble in news.items()
+            if trouble
+        },
         summary=f"Stall of {_name_lanes(source, names)}",
         detail="\n".join(lines),
         path=reverse("deadletters:message_list", args=[SHORT_NAMES[source]]),
         sources=[source],
         topic="stalls",
         retry_at=min(max(lanes[name].due_at or now, now) for name in names),
-        calls_at=min(stall.started_at for stall in stalls) + rule.patience,
+        calls_at=min(stall.started_at for stall in stalls) + rule.outage_time,
     )
 
 
 def describe_ends(source: str, *, moving: Sequence[Stall], idle: Sequence[Stall]) -> Iterator[Finding]:
     """Yield the findings for the announced stalls of a queue that have had a success, or have no work left."""
     for stalls, action, detail in (
-        (moving, MOVING, "A message has succeeded. Any letters are reported as incidents."),
+        (moving, MOVING, "A message has succeeded. If others have become letters, their incident reports on them."),
         (
             idle,
             SET_ASIDE,
-            "No queued message has succeeded. The work was paused, stopped, removed, set aside or recovered.",
+            "It has no work left that is not paused, stopped or held. No message has succeeded.",
         ),
     ):
         if names := [stall.lane for stall in stalls if stall.is_announced]:
@@ -121,7 +125,7 @@ def _describe_workers() -> str:
 
 def _describe_lane(stall: Stall, lane: Lane, backlog: int | None, now: datetime) -> Iterator[str]:
     state = "a message that has been failing" if stall.is_partial else "had no success"
-    facts = [f"{mask_text(lane.name)} has {state} since {format_time(stall.started_at)}."]
+    facts = [f"The {_NOUNS[stall.source]} {mask_text(lane.name)} has {state} since {format_time(stall.started_at)}."]
     if backlog is not None:
         facts.append(f"Messages queued: {backlog:,}.")
     counts = select_counts(stall.source, stall.started_at, now).filter(
@@ -129,11 +133,11 @@ def _describe_lane(stall: Stall, lane: Lane, backlog: int | None, now: datetime)
     )
     totals = counts.aggregate(attempts=Sum("failed_attempts"), since=Min("started_at"))
     if totals["attempts"]:
-        facts.append(f"Failed attempts since {format_time(totals['since'])}: {totals['attempts']:,}.")
+        facts.append(f"Failed attempts, counted from {format_time(totals['since'])}: {totals['attempts']:,}.")
     yield " ".join(facts)
 
     if any(each.state == State.UNREACHABLE for each in lane.failing):
         yield from map(str, Destination.objects.filter(name=lane.name).values_list("last_error", flat=True))
     elif lane.failing and (error := lane.failing[0].error):
-        yield f"Error: {error.title.removesuffix('.')} in {mask_text(lane.name)}"  # Worded like `name_error`.
-        yield mask_and_truncate(error.message, MAX_ERROR_LENGTH)
+        message = mask_and_truncate(error.message, MAX_ERROR_LENGTH)
+        yield f"Error: {error.title.removesuffix('.')} in {mask_text(lane.name)}. {message}"  # As in `name_error`.

@@ -7,7 +7,9 @@ import pytest
 from django.db.models import Sum
 
 from deadletters.alerts.stalls import lanes
-from deadletters.models import AlertRule, DeadLetter, Disposition, IncidentScope, Stall, TaskCount
+from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, IncidentScope, Stall, TaskCount
+from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.groups.services import change_group
 from queues import Delay, Terminal, append_event, handles, projects, publish, send
 from queues.core.exceptions import NotReady
 from queues.core.sources import INBOX, OUTBOX, STOPPED_UNTIL
@@ -35,7 +37,7 @@ class Orders:
 
     def handle(self, message):
         if self.error:
-            raise self.error
+            raise self.error.with_traceback(None)
 
     def place(self, **options):
         send(ORDER, {}, **options)
@@ -80,9 +82,10 @@ def test_only_a_success_is_announced_as_moving_again(timeline, orders):
     timeline.run(6, orders.place)
     orders.error = None
     timeline.run(2, orders.place)
+    timeline.run(10, step=5)
 
     assert timeline.get_titles()[1:] == [f"Moving again. End of the stall of the type {ORDER}"]
-    assert timeline.get_pages() == [(5, "trigger"), (6, "resolve")]
+    assert [action for _minute, action in timeline.get_pages()] == ["trigger", "resolve"]
     assert len({notification.key for _minute, notification in timeline.sent["pager"]}) == 1
     assert not Stall.objects.exists()
 
@@ -251,6 +254,53 @@ def test_message_that_never_runs_out_of_attempts_calls_a_person_after_the_hour_a
 
     assert timeline.get_pages() == [(70, "trigger"), (80, "resolve")]
     assert "although others succeed" in timeline.get_titles()[0]
+
+
+@pytest.mark.slow
+def test_one_bad_message_among_rare_successes_does_not_reopen_its_page(timeline):
+    handles(ORDER)(lambda message: 1 / message.payload)
+    send(ORDER, 0)
+    for _ in range(3):
+        timeline.run(9, step=3)
+        send(ORDER, 1)
+
+    assert {action for _minute, action in timeline.get_pages()} == {"trigger"}
+
+
+@pytest.mark.slow
+def test_new_error_gets_its_own_page_although_an_old_stall_of_its_type_is_open(timeline, orders):
+    orders.place()
+    timeline.run(50, step=5)
+    timeline.wait(3 * 24 * 60)
+    orders.error = ZeroDivisionError()
+
+    timeline.run(1, lambda: orders.place(max_attempts=1))
+
+    old, new = (notification for _minute, notification in timeline.sent["pager"])
+    assert new.key != old.key
+
+
+@pytest.mark.parametrize(
+    "changes", [{"muted_until": STOPPED_UNTIL}, {"operator_disposition": Disposition.HOLD_INDEFINITELY}]
+)
+def test_error_whose_group_is_set_aside_is_no_stall(timeline, orders, operator, changes):
+    orders.place(max_attempts=1)
+    drain()
+    update_groups()
+    change_group(group_id=FailureGroup.objects.get().pk, user=operator, changes=changes)
+
+    timeline.run(10, orders.place, step=5)
+
+    assert timeline.get_pages() == []
+
+
+def test_destination_without_a_route_is_no_outage(timeline):
+    publish("shop.Shipped", {}, destination="hree")
+
+    timeline.run(10, step=5)
+
+    assert timeline.get_pages() == [(5, "trigger")]
+    assert "no route" in timeline.sent["pager"][0][1].body
 
 
 def test_new_message_is_not_overdue_because_its_type_has_long_been_stalled(timeline, orders):
@@ -427,7 +477,7 @@ def test_stopped_beat_is_reported_until_it_ticks_again(timeline):
     timeline.check()
 
     assert timeline.get_pages() == [(3, "trigger"), (5, "resolve")]
-    assert timeline.get_titles()[0].startswith("Start Celery beat.")
+    assert timeline.get_titles()[0].endswith("Celery beat has stopped")
 
 
 def test_ticks_that_wait_for_a_busy_worker_are_not_blamed_on_beat(timeline):
