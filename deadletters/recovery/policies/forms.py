@@ -102,8 +102,8 @@ class PolicyForm(_ModelForm):
             "max_recoveries": _("The most times that a letter is sent. It is then held for a person."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
             "retries_after_deploy": _(
-                "In any mode, and outside the limit, send a letter once on each build on which it has not failed."
-                " For Celery, choose the source."
+                "Each deploy or rollback sends a letter once more, unless it has already failed on that build."
+                " The mode and the limit do not affect this. For Celery, choose the source."
             ),
         }
         widgets = {
@@ -204,7 +204,7 @@ class PolicyForm(_ModelForm):
             message = _("An exception group can contain any error. To recover every error, leave this field empty.")
             self.add_error("error_class", ValidationError(message, code="exception_group"))
         if policy.retries_after_deploy and not _has_deploys(policy):
-            message = _("Only the built-in queues and a Celery source that is chosen above can retry after a deploy.")
+            message = _("Choose a built-in queue or a Celery source. Other sources cannot retry after a deploy.")
             self.add_error("retries_after_deploy", ValidationError(message, code="no_deploys"))
         self._check_selectors(policy)
 

@@ -55,7 +55,7 @@ _QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
 _NAMING = (Decision.LINKED_TASK, Decision.AWAITS_BUILD, Decision.STREAM_BLOCKED)
 
 _MANUAL_SENTENCES = {
-    DeployRetry.ON: _("Deploy a fix or roll back, which sends the task once more, or else recover or give up."),
+    DeployRetry.ON: _("Deploy a fix or roll back. The task is sent once on each build on which it has not failed."),
     DeployRetry.NO_BUILD: _(
         "No build is named, so a deploy does not send the task again: fix the cause and recover, or give up."
     ),
