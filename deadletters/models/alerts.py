@@ -183,8 +183,8 @@ class Stall(models.Model):
     Attributes:
         lane: The message type, destination or perspective. Not masked.
         started_at: When its work began to fail or wait, or its last success if that is later.
-        is_partial: Other messages of the lane succeed, but some have been failing for the rule's `outage_minutes`, or are
-            left from a stall that has called a person.
+        is_partial: Other messages of the lane succeed, but some have been failing for the rule's `outage_minutes`, or
+            are left from a stall that has called a person.
         first_seen_at: When a check first saw it.
         called_at: When the rule said that it needs a person.
         has_ended: It has had a success, or has no work left. The same check deletes the row.

@@ -104,7 +104,8 @@ def _is_idle(stall: Stall, lane: Lane | None, now: datetime) -> bool:
         lane = None  # Its other messages are no part of this stall.
     if not stall.is_announced:
         return lane is None or lane.stuck_since is None
-    return lane is None and not has_unfinished_letters(stall.source, stall.lane, stall.started_at, now)
+    has_messages = lane is not None and not lane.is_set_aside(now)
+    return not has_messages and not has_unfinished_letters(stall.source, stall.lane, stall.started_at, now)
 
 
 def _announce(

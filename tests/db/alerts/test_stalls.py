@@ -294,6 +294,16 @@ def test_error_whose_group_is_set_aside_is_no_stall(timeline, orders, operator, 
     assert timeline.get_pages() == []
 
 
+def test_muting_the_error_of_a_stall_resolves_its_page(timeline, orders, operator):
+    timeline.run(10, orders.place, step=5)
+    timeline.run(1, lambda: orders.place(max_attempts=1))
+
+    change_group(group_id=FailureGroup.objects.get().pk, user=operator, changes={"muted_until": STOPPED_UNTIL})
+    timeline.check()
+
+    assert timeline.get_pages() == [(5, "trigger"), (11, "resolve")]
+
+
 def test_destination_without_a_route_is_no_outage(timeline):
     publish("shop.Shipped", {}, destination="hree")
 
