@@ -20,12 +20,25 @@ POSTPONE_EARLIER_INCIDENTS = """
 UPDATE deadletters_incidents SET due_at = now() + interval '1 hour'
  WHERE due_at IS NOT NULL AND named_tasks = '{}' AND (last_failed_at > now() - interval '1 hour') IS NOT TRUE
 """
+# Messages have waited while the workers were stopped, and no success has been counted, so the five minutes start now.
+START_STALLS = """
+INSERT INTO deadletters_stalls (rule_id, source, lane, started_at, first_seen_at, is_partial, is_announced, has_ended)
+SELECT r.id, q.source, q.lane, now(), now(), false, false, false
+  FROM deadletters_alert_rules r,
+       ((SELECT DISTINCT 'wh_inbox', message_type FROM wh_inbox LIMIT 1000)
+        UNION ALL (SELECT DISTINCT 'wh_outbox', coalesce(destination, '') FROM wh_outbox LIMIT 1000)
+        UNION ALL (SELECT DISTINCT 'wh_perspective_events', perspective_name FROM wh_perspective_events LIMIT 1000)
+       ) AS q(source, lane)
+ WHERE r.kind = 'incident' AND r.source IN ('', q.source) AND starts_with(q.lane, r.message_type)
+"""
 
 
 def forwards(_apps: Any, schema_editor: Any) -> None:
     if schema_editor.connection.vendor == "postgresql":
         schema_editor.execute(COUNT_ANNOUNCED_LETTERS)
         schema_editor.execute(POSTPONE_EARLIER_INCIDENTS)
+        schema_editor.execute(START_STALLS)
+        schema_editor.execute("SET CONSTRAINTS ALL IMMEDIATE")  # The table's index and foreign key are created last.
 
 
 class Migration(migrations.Migration):

@@ -182,7 +182,7 @@ class Stall(models.Model):
 
     Attributes:
         lane: The message type, destination or perspective. Not masked.
-        started_at: When its work began to fail or wait, or its last success if that is later.
+        started_at: When its work began to fail or wait, or else its last success or the rule's start, if later.
         is_partial: Other messages of the lane succeed, but some have been failing for the rule's `outage_minutes`, or
             are left from a stall that has called a person.
         first_seen_at: When a check first saw it.

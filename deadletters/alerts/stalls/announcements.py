@@ -78,7 +78,7 @@ def _find_new_stalls(
     """Yield the stalls that a lane has besides the known ones, without the fields that identify them."""
     whole = next((stall for stall in known if not stall.is_partial), None)
     if whole is None and (since := lane.stuck_since):
-        yield Stall(started_at=max(since, succeeded_at or since))
+        yield Stall(started_at=max(since, succeeded_at or since, rule.created_at))
     since = lane.failing_since
     if since is None or succeeded_at is None or any(stall.is_partial for stall in known):
         return

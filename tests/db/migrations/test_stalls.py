@@ -14,6 +14,19 @@ from tests.support.waiting import create_policy
 migration = import_module("deadletters.migrations.0064_stalls")
 
 
+def test_messages_that_waited_for_the_upgrade_get_five_minutes(timeline):
+    handles("shop.Notify")(lambda _message: None)
+    send("shop.Notify", {})
+    timeline.wait(30)
+
+    migration.forwards(None, connection.schema_editor())
+    for _ in range(2):
+        timeline.check()
+        timeline.wait(5)
+
+    assert timeline.get_pages() == [(35, "trigger")]
+
+
 @pytest.mark.slow
 def test_earlier_letters_that_lose_their_retry_get_an_hour_and_are_then_announced(timeline):
     policy = create_policy(message_type="shop.*", first_delay_seconds=6 * 3600)
