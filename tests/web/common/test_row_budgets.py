@@ -99,6 +99,7 @@ def start_automatic_runs():
     assert RecoveryRun.objects.filter(kind=RunKind.SCHEDULE, finished_at=None).count() > 20
 
 
+@pytest.mark.usefixtures("automatic_default")
 @pytest.mark.parametrize("is_recovering", [False, True], ids=["idle", "automatic runs"])
 def test_cost_of_pages_does_not_grow_with_letters_or_groups(signed_in, monkeypatch, is_recovering):
     for name, limit in LIMITS.items():

@@ -133,7 +133,7 @@ def test_preview_saves_nothing(editor):
         ({"cause": "attempts_exhausted"}, "no_match"),
         ({"source": "wh_inbox", "cause": "imported"}, "no_match"),
         ({"failure_reason": "8"}, "no_match"),
-        ({"source": "", "message_type": " ** ", "cause": "imported"}, "duplicate"),
+        ({"source": "", "message_type": " ** ", "cause": "attempts_exhausted"}, "duplicate"),
         ({"message_type": "a" * 501}, "max_length"),
         ({"message_type": "a\0"}, "null_characters_not_allowed"),
         ({"max_recoveries": "-1"}, "min_value"),
