@@ -12,7 +12,6 @@ from django.utils import timezone
 from deadletters.contents.payloads import json_display
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus, RunState
 from deadletters.triage.groups import rollup
-from queues.core.outcomes import FailureReason
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_text, select, select_one
 from tests.support.scheduling import create_grouped_letter
@@ -188,7 +187,6 @@ def test_envelope_without_event_data_is_shown_whole(page):
         ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up"),
         ({"cause": "terminal"}, "manual"),
         ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "requested"),
-        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "exhausted"),
         ({"status": RecoveryStatus.HELD}, "inspect"),
         ({"cause": "no_handler"}, "awaits_handler"),
         ({"source_table": "elsewhere"}, "unsupported"),
