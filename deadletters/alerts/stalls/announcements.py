@@ -132,13 +132,12 @@ def _find_news(
 ) -> dict[Stall, Trouble | None]:
     """Return the stalls that are news by the time `at`, each with the reason why it needs a person, if it does."""
     stalls = [stall for stall in stalls if stall.started_at <= at - STALLED_AFTER or stall.is_partial]
+    stalls = [stall for stall in stalls if not lanes[stall.lane].is_set_aside(now)]
     policies = list(RecoveryPolicy.objects.all()) if stalls else []
     tells_all = not is_pager and rule.scope == IncidentScope.ALL
     news: dict[Stall, Trouble | None] = {}
     for stall in stalls:
         lane = lanes[stall.lane]
-        if lane.is_set_aside(now):
-            continue
         if stall.is_partial:
             news[stall] = Trouble.UNFINISHED
         elif lane.is_overdue(now if lane.failing else at):
