@@ -69,7 +69,7 @@ class Decision(StrEnum):
     AWAITS_HANDLER = (
         "awaits_handler",
         _PERSON,
-        _("No worker knew this task, so check its name, or deploy its handler to start the recovery."),
+        _("No worker knew this task, so check its name, or deploy a worker that knows it to start the recovery."),
     )
     IN_FLIGHT = ("in_flight", _PERSON, _("The task may still run elsewhere, so policies and runs wait for its result."))
     HAS_WARNINGS = ("has_warnings", _PERSON, _("No policy may ignore a warning, so read it, then recover or give up."))
