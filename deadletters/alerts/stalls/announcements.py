@@ -9,7 +9,7 @@ from deadletters.alerts.conditions import matches_type
 from deadletters.alerts.findings import Finding
 from deadletters.alerts.stalls import texts
 from deadletters.alerts.stalls.lanes import STALLED_AFTER, Lane, find_lanes, get_last_successes, has_unfinished_letters
-from deadletters.alerts.stalls.texts import Trouble
+from deadletters.alerts.stalls.texts import CallReason
 from deadletters.base.timeouts import is_timeout
 from deadletters.models import Alert, AlertRule, IncidentScope, RecoveryPolicy, Stall
 from queues.core.sources import INBOX, SOURCES
@@ -118,8 +118,8 @@ def _announce(
     if not _find_news(rule, stalls, lanes, now, at=now, is_pager=is_pager):
         return []
     news = _find_news(rule, stalls, lanes, now, at=now + JOIN_WITHIN, is_pager=is_pager)
-    for stall, trouble in news.items():
-        stall.is_announced, stall.called_at = True, now if trouble else None
+    for stall, reason in news.items():
+        stall.is_announced, stall.called_at = True, now if reason else None
         stall.save()
     finding = texts.describe_stalls(rule, news, lanes, now)
     if is_pager:
@@ -129,25 +129,25 @@ def _announce(
 
 def _find_news(
     rule: AlertRule, stalls: Sequence[Stall], lanes: Mapping[str, Lane], now: datetime, *, at: datetime, is_pager: bool
-) -> dict[Stall, Trouble | None]:
+) -> dict[Stall, CallReason | None]:
     """Return the stalls that are news by the time `at`, each with the reason why it needs a person, if it does."""
     stalls = [stall for stall in stalls if stall.started_at <= at - STALLED_AFTER or stall.is_partial]
     stalls = [stall for stall in stalls if not lanes[stall.lane].is_set_aside(now)]
     policies = list(RecoveryPolicy.objects.all()) if stalls else []
     tells_all = not is_pager and rule.scope == IncidentScope.ALL
-    news: dict[Stall, Trouble | None] = {}
+    news: dict[Stall, CallReason | None] = {}
     for stall in stalls:
         lane = lanes[stall.lane]
         if stall.is_partial:
-            news[stall] = Trouble.UNFINISHED
+            news[stall] = CallReason.UNFINISHED
         elif lane.is_overdue(now if lane.failing else at):
-            news[stall] = Trouble.OVERDUE
+            news[stall] = CallReason.OVERDUE
         elif not lane.failing:
             continue
         elif not lane.is_outage(policies):
-            news[stall] = Trouble.FAILING
+            news[stall] = CallReason.FAILING
         elif stall.started_at <= at - rule.outage_time:
-            news[stall] = Trouble.LONG_OUTAGE
+            news[stall] = CallReason.LONG_OUTAGE
         elif tells_all and not stall.is_announced:
             news[stall] = None
     return news

@@ -29,7 +29,7 @@ _MODELS = {INBOX: InboxMessage, OUTBOX: OutboxMessage, PERSPECTIVES: Perspective
 _NOUNS = {INBOX: "type", OUTBOX: "destination", PERSPECTIVES: "perspective"}
 
 
-class Trouble(StrEnum):
+class CallReason(StrEnum):
     """Why a stall needs a person."""
 
     FAILING = "Its messages keep failing, and the error is not an outage. Fix it or roll back."
@@ -44,7 +44,7 @@ def get_key(source: str) -> str:
 
 
 def describe_stalls(
-    rule: AlertRule, news: Mapping[Stall, Trouble | None], lanes: Mapping[str, Lane], now: datetime
+    rule: AlertRule, news: Mapping[Stall, CallReason | None], lanes: Mapping[str, Lane], now: datetime
 ) -> Finding:
     """Return the finding for stalls of one queue. Those that need a person come first."""
     stalls = sorted(news, key=lambda stall: (news[stall] is None, stall.started_at))
@@ -61,9 +61,9 @@ def describe_stalls(
         key=get_key(source),
         action=RETRYING,
         waits={
-            mask_text(stall.lane): trouble.format(minutes=rule.outage_minutes)
-            for stall, trouble in news.items()
-            if trouble
+            mask_text(stall.lane): reason.format(minutes=rule.outage_minutes)
+            for stall, reason in news.items()
+            if reason
         },
         summary=f"Stall of {_name_lanes(source, names)}",
         detail="\n".join(lines),
