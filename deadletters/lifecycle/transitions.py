@@ -25,6 +25,7 @@ CANCEL_BATCH_ROWS = 250
 
 _HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
     Decision.INSPECT: Decision.INSPECT,
+    Decision.UPGRADED: Decision.INSPECT,
     Decision.NO_OUTCOME: Decision.INSPECT,
     Decision.REFUSED: Decision.REFUSED,
     Decision.NEEDS_BUILD: Decision.REFUSED,

@@ -112,6 +112,11 @@ class Decision(StrEnum):
         _("The work may have been done, so check that in the history, then recover or give up."),
     )
     REFUSED = "refused", _PERSON, _("The recovery was refused, so remove the cause, then recover.")
+    UPGRADED = (
+        "upgraded",
+        _PERSON,
+        _("A mute, a resolution or a run kept the task back before an upgrade, so recover, release or give up."),
+    )
     NEEDS_BUILD = (
         "needs_build",
         _PERSON,

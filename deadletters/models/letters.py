@@ -77,6 +77,7 @@ class HoldReason(models.TextChoices):
     RESTORED = "restored", gettext_lazy("Database restored")
     INSPECT = "inspect", gettext_lazy("Work may be done")
     REFUSED = "refused", gettext_lazy("Recovery refused")
+    UPGRADED = "upgraded", gettext_lazy("Held by an upgrade")
     NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
     NO_OUTCOME = "no_outcome", gettext_lazy("No result")
     EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
