@@ -172,7 +172,7 @@ class GroupDetail(Endpoint):
 
     @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=shapes.TRIAGED_GROUP)
     def patch(self, request: Request, group_id: UUID, data: JSON) -> JSON:
-        """Assign, mute, hold or resolve a group. The state `fixed` also needs `deadletters.recover`."""
+        """Assign, mute, hold or resolve a group. Of these, only a hold affects recovery."""
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
         changes = change_group(group_id=group_id, user=request.user, changes=data, reason=reason, row_version=version)
         return _serialize_group(group_id) | shapes.CANCELLATION.serialize(changes.cancellation)

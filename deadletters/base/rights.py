@@ -44,10 +44,6 @@ class AllowedSources:
         """Return True if each of the sources is allowed. None stands for every source."""
         return self.names is None or (sources is not None and self.names.issuperset(sources))
 
-    def narrow(self, sources: Iterable[str] | None) -> list[str] | None:
-        """Return those of the sources that are allowed. None stands for every source."""
-        return self.as_list() if sources is None else [source for source in sources if source in self]
-
     def as_list(self) -> list[str] | None:
         """Return the value to store in a column. NULL stands for every source."""
         return None if self.names is None else sorted(self.names)

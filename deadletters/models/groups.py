@@ -46,12 +46,12 @@ class FailureGroup(models.Model):
         message_type: The type of the sample letter. For those of all letters, see `groups.queries.group_types`.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
         is_finished: No letter is open, held or recovering, unless a pending delta says so.
-        held_sources, muted_sources, fixed_sources: If a user with limited permissions held, muted or marked the group
-            as fixed, the sources whose letters that decision covers. NULL for every source.
+        held_sources, muted_sources: If a user with limited permissions held or muted the group, the sources whose
+            letters that decision covers. NULL for every source.
+        fixed_in_generation: In the state `FIXED`, only a failure on this build or a later one is a regression.
         held_with: The groups whose holds this group shares, unless it has its own. See `groups.shared_holds`.
         regressed_after: The failures after this time belong to the latest regression.
         upgraded_at: When the rules of grouping changed, if this group, or one that it is a part of, existed then.
-        inherited_runs: The build retries of the groups from which refingerprinting has moved letters here.
         row_version: A counter for optimistic locking.
         rules_version: The masking rules under which the title, pattern, location and sample were derived. Show those
             fields only through `letters.descriptions.described`.
@@ -86,11 +86,9 @@ class FailureGroup(models.Model):
     held_at = models.DateTimeField(null=True, editable=False)
     held_sources = ArrayField(models.TextField(), null=True, editable=False)
     muted_sources = ArrayField(models.TextField(), null=True, editable=False)
-    fixed_sources = ArrayField(models.TextField(), null=True, editable=False)
     held_with = ArrayField(models.UUIDField(), default=list, db_default=[], editable=False)
     regressed_after = models.DateTimeField(null=True, editable=False)
     upgraded_at = models.DateTimeField(null=True, editable=False)
-    inherited_runs = ArrayField(models.UUIDField(), default=list, db_default=[], editable=False)
     row_version = models.IntegerField(db_default=1)
     rules_version = models.TextField(db_default=PENDING, editable=False)
     search_text = models.TextField(null=True, editable=False)

@@ -86,10 +86,6 @@ def check() -> int:
     named = current.filter(deployed_at__isnull=False).exclude(build=UNVERSIONED)
     started = 0
     for source, name in named.order_by("source", "build").values_list("source", "build").distinct():
-        with transaction.atomic():
-            started += _start_build_retries(
-                build_retries.build_retry_fixed_groups(name, source, GROUPS_PER_TRANSACTION), name, source
-            )
         started += _retry_by_policy(name, source)
     if missing_handlers.start_recovery():
         started += 1
@@ -143,7 +139,7 @@ def _get_unsettled_sources() -> set[str]:
 
 
 def _release_refused(unsettled: Collection[str]) -> None:
-    """Release the letters that needed a build. A fixed group has one retry on that build, so this must come first."""
+    """Release the letters that needed a build. This comes first, so that the retry after the deploy includes them."""
     try:
         for _ in range(MAX_RELEASE_BATCHES):
             if not refusals.release_deployed(except_sources=unsettled):
@@ -157,7 +153,7 @@ def _release_refused(unsettled: Collection[str]) -> None:
 def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
     """Return the ids of the live builds of this project that no service is still rolling out."""
     builds_per_service = Counter(build.service for build in live.values())
-    # Groups wait for a build by name, whichever service handles their letters.
+    # A retry is for a build by name, whichever service handles its letters.
     rolling = {build.name for build in live.values() if builds_per_service[build.service] > 1}
     return [pk for pk, build in live.items() if build.name not in rolling]
 

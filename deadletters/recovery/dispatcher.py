@@ -22,7 +22,7 @@ from deadletters.lifecycle.policies.apply import try_share_policies
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.lifecycle.transitions import cancel_recoveries
-from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
+from deadletters.models import RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
 from deadletters.recovery import duplicates, gate, patching, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
@@ -156,18 +156,13 @@ def _get_plan(run: RecoveryRun) -> Plan | None:
 def _start(run: RecoveryRun, plan: Plan) -> None:
     if plan.duplicates == Duplicates.NEWEST:
         duplicates.skip_older(run, plan)
-    elif run.kind == RunKind.BUILD_RETRY and not _is_fix(run):
+    elif run.kind == RunKind.BUILD_RETRY:
         duplicates.skip_older_periodic(run)
     if plan.wait_seconds:
         gate.start(run, plan)
     else:
         store.mark_canaries(run.pk, plan.canary)
     store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
-
-
-def _is_fix(run: RecoveryRun) -> bool:
-    fixed = FailureGroup.objects.filter(state="fixed", fixed_in_generation=run.generation)
-    return run.group_id is not None and fixed.filter(pk=run.group_id).exists()
 
 
 def _may_automate(run: RecoveryRun) -> bool:

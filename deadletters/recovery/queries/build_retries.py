@@ -40,7 +40,7 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
                  WHERE deployed_at IS NOT NULL AND build <> %(unversioned)s
                    AND NOT deadletters_is_replaced(build, source)) b
          CROSS JOIN LATERAL (
-               SELECT * FROM deadletters_build_retry_candidates(b.build, b.source, now(), false, %(policies)s::jsonb)
+               SELECT * FROM deadletters_build_retry_candidates(b.build, b.source, now(), %(policies)s::jsonb)
                 LIMIT %(limit)s) c
          CROSS JOIN LATERAL (SELECT l FROM wh_dead_letters l WHERE l.dead_letter_id = c.dead_letter_id LIMIT 1) letter
          CROSS JOIN LATERAL deadletters_get_policy(letter.l, %(policies)s::jsonb) p
@@ -62,12 +62,6 @@ def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
         return DeployRetry.NO_BUILD if build == UNVERSIONED else DeployRetry.ON
 
     return [get_retry(policy) for policy in policies]
-
-
-def build_retry_fixed_groups(build: str, source: str, limit: int) -> Sequence[UUID]:
-    """Return groups that are marked as fixed in a build and have not been retried on it for a source."""
-    rows = fetch_all("SELECT * FROM deadletters_build_retry_fixed_groups(%s, %s, %s)", [build, source, limit])
-    return [group_id for (group_id,) in rows]
 
 
 @dataclass(frozen=True, kw_only=True)

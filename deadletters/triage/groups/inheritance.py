@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from copy import copy
 from uuid import uuid4
 
-from django.db.models import Q
-
 from deadletters.contents.errors.fingerprints import SQL_VERSION, VERSION, Fingerprint
 from deadletters.lifecycle.policies import apply
 from deadletters.models import (
@@ -19,8 +17,6 @@ from deadletters.models import (
     GroupDelta,
     GroupFingerprint,
     GroupState,
-    RecoveryRun,
-    RunKind,
 )
 from deadletters.triage.groups import regrouping, rollup
 from deadletters.triage.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
@@ -100,7 +96,7 @@ def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *
     """Replace the group that a fingerprint already had with `target`, which gets its triage."""
     if is_provisional and existing.state == GroupState.NEW:  # Nobody has chosen this state, so it must not prevail.
         existing.state, existing.state_at = target.state, target.state_at
-        existing.fixed_in_generation, existing.fixed_sources = target.fixed_in_generation, target.fixed_sources
+        existing.fixed_in_generation = target.fixed_in_generation
         _check_for_regression(key)
     _copy_triage(existing, target)
     replace_group(existing, target)
@@ -115,18 +111,12 @@ def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new
 
 
 def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
-    """Give `target` the triage and notes of `source`, and keep it from repeating that group's alerts and retries."""
-    # A fix must not retry the letters of a group that nobody has marked as fixed.
-    is_same_fix = all(
-        getattr(source, n) == getattr(target, n) for n in ("state", "fixed_in_generation", "fixed_sources")
-    )
+    """Give `target` the triage and notes of `source`, and keep it from repeating that group's alerts."""
+    is_same_fix = source.state == target.state and source.fixed_in_generation == target.fixed_in_generation
     if target.is_closed and is_same_fix:
         target.state_at = max(target.state_at, source.state_at)
     elif target.is_closed:
         target.state = GroupState.ONGOING
-    is_retry = Q(group_id=source.pk, kind=RunKind.BUILD_RETRY, generation=source.fixed_in_generation)
-    retries = RecoveryRun.objects.filter(is_retry).values_list("pk", flat=True)
-    target.inherited_runs = sorted({*target.inherited_runs, *source.inherited_runs, *retries})
     target.upgraded_at = target.upgraded_at or source.upgraded_at
     regrouping.inherit_triage(source, target)
     regrouping.save_regrouped(target)

@@ -20,7 +20,6 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
-from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.errors.fingerprints import VERSIONS_IN_USE
 from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
@@ -54,8 +53,7 @@ def merge_groups(
     Args:
         target_id: The group that remains.
         merged_ids: The groups to merge into it.
-        user: Needs the triage permission. If the target stays fixed in a build, the letters that it receives can be
-            retried, so that also needs the recover permission.
+        user: Needs the triage permission.
         reason: A comment for the audit log.
         row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
 
@@ -103,8 +101,6 @@ def merge_groups(
             target.state, target.state_at = GroupState.ONGOING, timezone.now()
         regrouping.inherit_triage(merged, target)
         merged.delete()
-    if target.state == GroupState.FIXED:
-        _authorize_build_retry(user, target)
     regrouping.save_regrouped(target)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)
@@ -130,8 +126,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
 
     Args:
         group_id: The ID that the group had before it was merged.
-        user: Needs the triage permission. A group that is restored as fixed in a build can be retried, so that also
-            needs the recover permission.
+        user: Needs the triage permission.
         reason: A comment for the audit log.
         row_version: The version of the combined group that the user saw, or None to skip the check.
 
@@ -172,8 +167,6 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         group.state, group.state_at = GroupState.HELD if group.held_at else GroupState.ONGOING, timezone.now()
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
-    if group.state == GroupState.FIXED:
-        _authorize_build_retry(user, group)
     group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
     group.muted_at, group.held_with = combined.muted_at, []
     group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may be from before an upgrade.
@@ -211,12 +204,6 @@ def _authorize_decisions(user: Any, groups: Iterable[FailureGroup]) -> None:
             log.authorize(user, permissions.TRIAGE, sources=group.held_sources)
         if has_mute(group, timezone.now()):
             log.authorize(user, permissions.TRIAGE, sources=group.muted_sources)
-
-
-def _authorize_build_retry(user: Any, group: FailureGroup) -> None:
-    """Check that the user may recover a fixed group's letters, and limit the fix to their sources. Does not save."""
-    authorize_groups(user, permissions.RECOVER, [group.pk])
-    group.fixed_sources = get_allowed_sources(user, permissions.RECOVER).narrow(group.fixed_sources)
 
 
 def _find_last_seen(group: FailureGroup) -> datetime:

@@ -21,8 +21,7 @@ from deadletters.triage.letters.forms import GroupTriageForm
 from deadletters.triage.letters.services.changes import ChangeSet
 
 MUTE_FIELDS = {"muted_until", "muted_until_generation"}
-FIX_FIELDS = {"state", "fixed_in_generation"}
-INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", "fixed_sources", *MUTE_FIELDS}
+INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", *MUTE_FIELDS}
 """Changes to these fields are applied to the group's letters."""
 
 
@@ -41,14 +40,13 @@ def change_group(
     Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
     Holds and mutes reach the first batch of letters immediately and the rest in the background.
 
-    Letters of other sources can join the group later. So if the user's permissions are limited, a hold, mute or fix
+    Letters of other sources can join the group later. So if the user's permissions are limited, a hold or mute
     covers only the sources that they have now. Repeating a decision extends it to the user's sources.
 
     Args:
         group_id: The group to change.
         user: Needs the triage permission for all sources of the group's letters, except to end a decision that covers
-            only their own. Marking the group as fixed in a build retries its letters, so that also needs the recover
-            permission.
+            only their own.
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.
         row_version: The version that the user saw, or None to skip the check.
@@ -83,12 +81,9 @@ def change_group(
         cleaned["state"] = _get_implied_state(group, changed)
         changed = ChangeSet.compare(group, cleaned)
     values = _build_update(changed, sources)
-    if cleaned["state"] == GroupState.FIXED and changed.after.keys() & FIX_FIELDS:
-        authorize_groups(user, permissions.RECOVER, [group_id])
-        values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
 
     FailureGroup.objects.filter(pk=group_id).update(**values)
-    if _concerns_letters(group, changed):
+    if not INHERITED_FIELDS.isdisjoint(changed.after):
         changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
     if "held_at" in values:
         shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
@@ -98,21 +93,11 @@ def change_group(
     return changed
 
 
-def _concerns_letters(group: FailureGroup, changed: ChangeSet) -> bool:
-    """Return True if a change starts or ends a hold, a mute or a fix."""
-    changes_fix = "fixed_in_generation" in changed.after or (
-        "state" in changed.after and GroupState.FIXED in (group.state, changed.after["state"])
-    )
-    return changes_fix or not INHERITED_FIELDS.isdisjoint(changed.after)
-
-
 def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGroup:
     if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
         regrouping.lock_grouping()  # More than one group may be locked.
     # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
-    return FailureGroup.objects.select_for_update(no_key=(INHERITED_FIELDS | FIX_FIELDS).isdisjoint(changes)).get(
-        pk=group_id
-    )
+    return FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
 
 
 def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
@@ -145,7 +130,7 @@ def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, An
 
 
 def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
-    """Return the sources of each hold, mute or fix that `values` repeats, with the user's sources added."""
+    """Return the sources of each hold or mute that `values` repeats, with the user's sources added."""
     differing = ChangeSet.compare(group, values).after.keys()
     sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
     extended = {}
@@ -153,9 +138,6 @@ def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any])
         extended["held_sources"] = combine_sources(group.held_sources, sources)
     if any(values.get(name) for name in MUTE_FIELDS) and not differing & MUTE_FIELDS:
         extended["muted_sources"] = combine_sources(group.muted_sources, sources)
-    if group.state == GroupState.FIXED and values.keys() & FIX_FIELDS and not differing & FIX_FIELDS:
-        sources = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
-        extended["fixed_sources"] = combine_sources(group.fixed_sources, sources)
     return extended
 
 
@@ -168,12 +150,10 @@ def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> N
 
 
 def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
-    """Return True if the changes only end a hold, mute or fix that covers no other sources than the user's."""
+    """Return True if the changes only end a hold or mute that covers no other sources than the user's."""
     sources = get_allowed_sources(user, permissions.TRIAGE)
     if changes == {"operator_disposition": Disposition.NONE}:
         return group.is_held and sources.covers(group.held_sources)
-    if changes.get("state") == GroupState.ONGOING and changes.keys() <= FIX_FIELDS:
-        return group.state == GroupState.FIXED and sources.covers(group.fixed_sources)
     is_unmute = bool(changes) and changes.keys() <= MUTE_FIELDS and not any(changes.values())
     return is_unmute and any(getattr(group, name) for name in MUTE_FIELDS) and sources.covers(group.muted_sources)
 

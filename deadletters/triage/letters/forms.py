@@ -99,7 +99,7 @@ class GroupTriageForm(TriageForm):
     )
     fixed_in_generation = LineField(
         label=_("Resolved in build"),
-        help_text=_("Required for the state “fixed”. Letters are recovered on this build."),
+        help_text=_("Required for the state “fixed”. A failure on an earlier build is not a regression."),
         max_length=200,
     )
     operator_disposition = forms.TypedChoiceField(

@@ -7,7 +7,6 @@ from uuid import UUID
 
 from django.contrib import messages
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
-from django.forms import HiddenInput
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -21,7 +20,7 @@ from deadletters.base.exceptions import StaleChange, error_message
 from deadletters.base.filters import AuditFilter, LetterFilter
 from deadletters.base.rights import explain_selection_refusal, get_allowed_sources
 from deadletters.conf import conf
-from deadletters.models import FailureGroup, GroupState
+from deadletters.models import FailureGroup
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.triage.groups import links
 from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
@@ -153,7 +152,6 @@ def _get_header_context(
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),
         (_("Muted only for"), is_muted and group.muted_sources),
-        (_("Resolved only for"), group.state == GroupState.FIXED and group.fixed_sources),
     )
     filters = LetterFilter(group=str(group.pk), source=source_filter.source)
     return {
@@ -188,15 +186,13 @@ def _build_action_forms(
     if not allowed.covers(row.all_sources.sources):
         if not allowed:
             return {}
-        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release", "reopen"))
+        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
         return {form.name: form for form in endings if ends_own_decision(request.user, group, form.get_changes())}
 
     names = _list_actions(group, row, is_muted=is_muted)
     forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
     if "resolve" in forms:
         forms["resolve"].initial["open_count"] = row.open_in_all_sources
-        if not get_allowed_sources(request.user, permissions.RECOVER).covers(row.all_sources.sources):
-            forms["resolve"].fields["fixed_in_generation"].widget = HiddenInput()
     if rejected_form:
         forms[rejected_form.name] = rejected_form
     return forms
@@ -204,12 +200,10 @@ def _build_action_forms(
 
 def _list_actions(group: FailureGroup, row: group_rows.GroupRow, *, is_muted: bool) -> list[str]:
     """Return the names of the actions that apply to a group in its current state."""
-    names = ["assign", "links", "unmerge"]
-    fixed_sources = group.fixed_sources if group.state == GroupState.FIXED else None
+    names = ["assign", "links", "unmerge", "reopen" if group.is_closed else "resolve"]
     for is_active, covered, start, end in (
         (is_muted, group.muted_sources, "mute", "unmute"),
         (group.is_held, group.held_sources, "hold", "release"),
-        (group.is_closed, fixed_sources, "resolve", "reopen"),
     ):
         names.append(end if is_active else start)
         if is_active and covered is not None and row.all_sources.by_source.keys() - covered:
@@ -233,7 +227,6 @@ def _get_figures_context(
         "rates": rates.get_rates(row, newest.letters, rates_start, now),
         **trend._asdict(),
         "steps": steps,
-        "manual_links": recent.list_manual_links(newest.letters) if row.group.state == GroupState.FIXED else [],
         "has_automatic_step": any(wait.is_automatic for wait in waits),
         "coverage": coverage.get_coverage(letter_ids),
         "waiting_runs": list_waiting_runs(row.group.pk, row.source, now),

@@ -33,7 +33,10 @@ EFFECTS = {
         "silence its notifications."
     ),
     "mute": _("Silences the group’s notifications and pauses its automatic recovery until the mute ends."),
-    "resolve": _("Marks the error as gone without closing any letter, so that a new failure is a regression."),
+    "resolve": _(
+        "Marks the error as gone, so that a new failure is a regression. It sends and closes no letter. To send "
+        "them, press Recover, or turn on “Retry after a deploy” in their policy."
+    ),
 }
 """What each action does, shown where it is chosen."""
 
@@ -179,10 +182,7 @@ class ResolveForm(GroupActionForm):
     fixed_in_generation = GroupTriageForm.copy_field(
         "fixed_in_generation",
         label=_("Resolved in build (optional)"),
-        help_text=_(
-            "When all workers run this build, open letters are recovered, unless they have a warning or a linked task"
-            " without an automatic policy."
-        ),
+        help_text=_("Only a failure on this build or a later one is then a regression."),
     )
 
     def get_changes(self) -> Mapping[str, object]:

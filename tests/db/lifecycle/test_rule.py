@@ -404,9 +404,8 @@ class Operations(RuleBasedStateMachine):
         for letter, decision in self.get_decisions().items():
             assert decision is not Decision.UNSCHEDULED
             if letter.recovery_status == HELD:
-                awaits_fix = letter.hold_reason == Decision.EXHAUSTED and decision is Decision.AWAITS_BUILD
                 reasons = (Decision.HELD, Decision.GROUP_HELD, Decision.IN_RUN, letter.hold_reason)
-                assert decision in reasons or awaits_fix
+                assert decision in reasons
             else:  # A reopened letter stays open, even without sends left.
                 assert decision not in HOLDS or (decision is Decision.EXHAUSTED and letter.decided_at)
 

@@ -109,18 +109,14 @@ def test_build_without_live_workers_is_not_retried(errors, deploy):
     assert not RecoveryRun.objects.exists()
 
 
-def test_terminal_failure_is_retried_only_when_marked_fixed(errors, deploy):
+def test_resolving_in_a_build_does_not_retry_a_terminal_failure(errors, deploy):
     errors["all"] = Terminal("declined")
     dead_letter_messages(1)
-    assert DeadLetter.objects.get().attempts_when_dlq == 1
-    errors["all"] = None
+    rollup.roll_up()
+    FailureGroup.objects.update(state="fixed", fixed_in_generation=NEW)
 
     assert deploy(NEW) == 0
-    FailureGroup.objects.update(state="fixed", fixed_in_generation=NEW)
-    assert builds.check() == 1
-    complete_runs()
-
-    assert letter_statuses() == [RecoveryStatus.RECOVERED]
+    assert letter_statuses() == [RecoveryStatus.PENDING]
 
 
 @pytest.mark.parametrize("status", [RecoveryStatus.PENDING, RecoveryStatus.HELD])

@@ -128,8 +128,8 @@ def test_outbox_letter_belongs_to_its_own_service(group):
 
 
 GROUPS = {
-    "fixed in this build": ({"state": "fixed", "fixed_in_generation": NEW}, True, True),
-    "fixed in another build": ({"state": "fixed", "fixed_in_generation": "build-3"}, False, False),
+    "fixed in this build": ({"state": "fixed", "fixed_in_generation": NEW}, True, False),
+    "fixed in another build": ({"state": "fixed", "fixed_in_generation": "build-3"}, True, False),
     "regressed after a fix": ({"state": "regressed", "fixed_in_generation": NEW}, True, False),
     "held": ({"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": BEFORE}, False, False),
     "muted": ({"muted_until": LATER}, False, False),

@@ -165,37 +165,11 @@ def test_builds_named_after_their_pods_retry_at_most_once():
     assert [build for _, build in started_build_retries()] == ["pod-0"]
 
 
-@pytest.mark.parametrize("fields", [{}, {"state": "fixed", "fixed_in_generation": UNVERSIONED}])
-def test_unnamed_build_retries_nothing(fields):
-    create_group(**fields)
+def test_unnamed_build_retries_nothing():
+    create_group()
     create_group_letter()
 
     assert deploy(UNVERSIONED)[0] == 0
-
-
-def test_fixed_group_waits_for_its_build():
-    group = create_group(state="fixed", fixed_in_generation="b-3")
-    create_group_letter(cause="terminal")
-    _, new = deploy("b-2")
-    assert started_build_retries() == []
-
-    expire_workers(new)
-    report_build("b-3")
-
-    assert builds.check() == 1
-    assert started_build_retries() == [(group.pk, "b-3")]
-
-
-def test_group_fixed_in_running_build_is_retried():
-    group = create_group()
-    create_group_letter(cause="terminal")
-    deploy()
-    assert started_build_retries() == []
-
-    FailureGroup.objects.update(state="fixed", fixed_in_generation="b-2")
-
-    assert [builds.check() for _ in range(2)] == [1, 0]
-    assert started_build_retries() == [(group.pk, "b-2")]
 
 
 def test_build_retry_starts_are_staggered_up_to_a_limit(monkeypatch):

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deadletters.base.filters.selection import Letters
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY
-from deadletters.lifecycle.rules import HELD, RECOVERED
+from deadletters.lifecycle.rules import HELD
 from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryRun, SourceWorker
 from deadletters.models.recovery import DEFAULT_LIMIT
 from deadletters.recovery import builds
@@ -143,24 +143,20 @@ def test_reopening_does_not_restart_the_count(worker, operator):
 
 
 @pytest.mark.parametrize("has_policy", [True, False])
-def test_fix_waits_for_the_whole_rollout_and_says_so(worker, operator, has_policy):
+def test_resolving_neither_sends_nor_delays_a_letter(worker, operator, has_policy):
     if has_policy:
         add_policy(max_recoveries=1)
     deploy(worker, "1")
     worker.fail_task(build="1")
-    worker.work(RAISED | {"build": "1"})
+    builds.check()
+
     fixed = {"state": "fixed", "fixed_in_generation": "2"}
     change_group(group_id=FailureGroup.objects.get().pk, user=operator, changes=fixed)
 
-    deploy(worker, "2", "1")
+    assert worker.work(RAISED | {"build": "1"}, after=MINUTE) == (["a"] if has_policy else [])
+    deploy(worker, "2")
     assert worker.work(after=MINUTE) == []
-    assert get_decision().decision is Decision.AWAITS_BUILD
-    assert get_decision().is_automatic
-
-    deploy(worker, "2", "2")
-    assert get_decision().is_automatic
-    assert worker.work(after=MINUTE) == ["a"]
-    assert DeadLetter.objects.get().recovery_status == RECOVERED
+    assert get_decision().needs_person
 
 
 def test_letter_of_a_run_that_starts_later_names_that_run(worker, operator):

@@ -26,7 +26,6 @@ from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.factories import create_build
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 from tests.support.waiting import settle
@@ -150,26 +149,6 @@ def test_muted_letter_is_postponed(target):
 
     assert scheduled_letter_ids() == []
     assert refreshed(letter).next_recovery_at == until
-
-
-@pytest.mark.parametrize("target", ["letter", "group", "fix"])
-def test_letter_waits_for_its_build(target):
-    letter = create_due_letter(muted_until_generation="build-9" if target == "letter" else None)
-    rollup.roll_up()
-    if target == "group":
-        FailureGroup.objects.update(muted_until_generation="build-9")
-    if target == "fix":
-        FailureGroup.objects.update(state="fixed", fixed_in_generation="build-9")
-
-    scan()
-    assert scheduled_letter_ids() == []
-    wait = refreshed(letter).next_recovery_at - timezone.now()
-    assert timedelta(minutes=59) < wait <= timedelta(hours=1)
-
-    create_build(service="shop", build="build-9")
-    DeadLetter.objects.update(next_recovery_at=timezone.now())
-    scan()
-    assert scheduled_letter_ids() == [id_set(letter)]
 
 
 @pytest.mark.parametrize(("field", "value"), [("muted_until", UNTIL_UNMUTED), ("muted_until_generation", "build-9")])

@@ -22,9 +22,8 @@ from deadletters.models import (
     SourceToken,
     SourceWorker,
 )
-from deadletters.recovery import builds, services
+from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_latest_builds
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.groups.services import change_group
@@ -59,6 +58,11 @@ def triage(changes):
     return group
 
 
+def retry_after_deploys():
+    for source in ("billing", "shop"):
+        RecoveryPolicy.objects.create(name=source, source=source, mode="manual", retries_after_deploy=True)
+
+
 def deploy_project(build):
     report_worker("billing", generation=build, types=[], perspectives={})
 
@@ -74,7 +78,7 @@ def start_retries():
 @pytest.mark.parametrize("old_build", ["1.1", ""])
 def test_build_retry_waits_for_all_workers_of_the_letters_source(old_build):
     fail("billing", old_build)
-    triage(FIXED)
+    retry_after_deploys()
     deploy_project("1.2")
     create_worker("shop", build="1.2")
     assert start_retries() == []
@@ -90,7 +94,7 @@ def test_build_retry_waits_for_all_workers_of_the_letters_source(old_build):
 
 def test_build_retry_waits_while_workers_reconnect_after_an_outage():
     fail("billing", "1.1")
-    triage(FIXED)
+    retry_after_deploys()
     create_worker("billing", build="1.2", first_seen_at=Now() - timedelta(hours=1))
     assert start_retries() == []
 
@@ -100,7 +104,7 @@ def test_build_retry_waits_while_workers_reconnect_after_an_outage():
 
 def test_build_retry_waits_for_workers_whose_token_has_ended():
     fail("billing", "1.1")
-    triage(FIXED)
+    retry_after_deploys()
     token = issue_token(RemoteSource.objects.get(name="billing"))
     SourceToken.objects.update(expires_at=Now())
     authenticate(token)
@@ -113,34 +117,12 @@ def test_build_retry_waits_for_workers_whose_token_has_ended():
 
 def test_each_source_of_a_group_is_retried_on_its_own_build():
     fail("billing", "1.1"), fail("shop", "1.1")
-    triage(FIXED)
+    retry_after_deploys()
 
     create_worker("shop", build="1.2")
     assert start_retries() == ["shop"]
     create_worker("billing", build="1.2")
     assert start_retries() == ["billing", "shop"]
-
-
-def test_build_that_a_report_names_retries_its_connectors_letters():
-    fail("partner", "1.1")
-    triage(FIXED)
-    deploy_project("1.2")
-    assert start_retries() == []
-
-    fail("partner", "1.2", failure=OTHER_ERROR)
-    assert start_retries() == ["partner"]
-
-
-@pytest.mark.parametrize("build", ["", "1.1"])
-def test_connector_without_builds_of_its_own_follows_the_project(build):
-    builds.register(service="billing", build="1.1", types=[])
-    fail("partner", build)
-    triage(FIXED)
-    create_worker("shop", build="1.2")
-    assert start_retries() == []
-
-    deploy_project("1.2")
-    assert start_retries() == ["partner"]
 
 
 def test_mute_ends_with_the_build_of_the_letters_source(sql):
@@ -182,20 +164,16 @@ def test_group_regresses_on_a_build_that_followed_the_fix(source, build, state):
     assert FailureGroup.objects.get().state == state
 
 
-@pytest.mark.parametrize("changes", [FIXED, {"muted_until_generation": "1.2"}])
-def test_old_build_of_another_source_ends_neither_fix_nor_mute(changes):
+def test_old_build_of_another_source_is_no_regression():
     for build in ("1.2", "2.0"):
         create_build(source="shop", service="shop", build=build, first_seen_at=timezone.now())
     fail("billing", "1.1"), fail("shop", "2.0")
-    triage(changes)
+    triage(FIXED)
 
     fail("shop", "2.0", failed_at=timezone.now())
     builds.check()
 
-    assert FailureGroup.objects.filter(**changes).exists()
-    create_worker("billing", build="1.2")
-    assert start_retries() == (["billing"] if changes == FIXED else [])
-    assert FailureGroup.objects.get().muted_until_generation is None
+    assert FailureGroup.objects.get().state == "fixed"
 
 
 def test_later_build_does_not_regress_until_its_own_source_has_had_the_fix():
@@ -238,25 +216,6 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
     assert [is_live for _build, is_live in get_latest_builds("shop")] == [True]
 
 
-@pytest.mark.parametrize("follows_project_first", [True, False])
-def test_stopped_build_retry_stays_stopped_when_its_source_gains_or_loses_workers(admin_user, follows_project_first):
-    fail("partner", "")
-    triage(FIXED)
-    deploy_project("1.2")
-    if not follows_project_first:
-        create_worker("partner", build="1.2")
-    builds.check()
-    services.stop(user=admin_user, run_id=RecoveryRun.objects.get().pk)
-
-    if follows_project_first:
-        create_worker("partner", build="1.2")
-        builds.check()
-        assert not build_retries.build_retry_fixed_groups("1.2", "partner", 10)
-    else:
-        SourceWorker.objects.all().delete()
-    assert start_retries() == []
-
-
 @pytest.mark.parametrize(("source", "deployed"), [("partner", ["1.1"]), ("billing", [])])
 def test_connector_keeps_the_projects_builds_from_before_its_first_worker(sql, source, deployed):
     create_build(service="shop", build="1.1", first_seen_at=Now() - timedelta(days=1))
@@ -281,10 +240,6 @@ def roll_out(source, build):
 def has_deployed(source, build):
     builds.check()
     return fetch_value("SELECT deadletters_has_deployed(%s, %s)", [source, build])
-
-
-def awaits_fix(letter):
-    return fetch_value("SELECT deadletters_awaits_fix(%s, '1.2', now())", [letter.pk])
 
 
 @pytest.mark.parametrize("source", ["", "billing"])
@@ -342,41 +297,6 @@ def test_policy_resumes_as_soon_as_the_mute_ends():
 
     letter.refresh_from_db()
     assert letter.next_recovery_at <= timezone.now()
-
-
-def test_letter_awaits_its_fix_until_the_run_has_selected_it(monkeypatch):
-    stop_old = roll_out("billing", "1.1")
-    letter = fail("billing", "1.1")
-    triage(FIXED)
-    assert awaits_fix(letter), "before the rollout"
-
-    roll_out("billing", "1.2")
-    assert awaits_fix(letter), "during the rollout"
-
-    stop_old()
-    with monkeypatch.context() as patch:
-        patch.setattr(builds, "is_recovery_enabled", lambda: False)
-        assert has_deployed("billing", "1.2")
-    assert awaits_fix(letter), "after the rollout"
-
-    assert builds.check() == 1
-    assert awaits_fix(letter), "before the snapshot"
-
-    dispatch_runs(AMPLE_SECONDS)
-    assert not awaits_fix(letter)
-
-
-@pytest.mark.parametrize("is_replaced", [False, True])
-def test_letter_awaits_a_fix_in_a_deployed_build_only_while_that_is_current(is_replaced):
-    letter = fail("billing", "1.1")
-    stop = roll_out("billing", "1.2")
-    if is_replaced:
-        stop()
-        roll_out("billing", "1.3")
-    triage(FIXED)
-
-    assert awaits_fix(letter) is not is_replaced
-    assert builds.check() == (0 if is_replaced else 1)
 
 
 def test_upgrade_leaves_only_an_unfinished_rollout_undeployed():

@@ -101,10 +101,6 @@ STOPS = {
     "raise its delay": (lambda _: change_policy(first_delay_seconds=3600), {Decision.SCHEDULED}),
     "mute the group": (lambda user: change_only_group(user, MUTE), {Decision.MUTED}),
     "mute the letters": (mute_letters, {Decision.MUTED}),
-    "mark as fixed": (
-        lambda user: change_only_group(user, {"state": "fixed", "fixed_in_generation": "next"}),
-        {Decision.AWAITS_BUILD},
-    ),
     "disable the schedule": (lambda _: set_schedule(enabled=False), {Decision.SCHEDULE_DISABLED}),
     "pause": (lambda user: services.pause(user=user, run_id=RecoveryRun.objects.get().pk), {Decision.RUN_PAUSED}),
     "stop": (lambda user: services.stop(user=user, run_id=RecoveryRun.objects.get().pk), {Decision.HELD}),

@@ -17,7 +17,7 @@ from deadletters.connectors import SourceKind
 from deadletters.lifecycle.policies.apply import process_updates
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.simulate import Effect, PolicyChange, apply_change, simulate
-from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryPolicy, RecoveryStatus, SourceToken
+from deadletters.models import DeadLetter, Decision, RecoveryPolicy, RecoveryStatus, SourceToken
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
 from deadletters.triage.groups.refingerprint import update_groups
@@ -143,17 +143,14 @@ def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
     assert recover_by_policy(letter) == "sent"
 
 
-def test_build_retry_needs_a_policy_for_a_linked_task(worker, signed_in, lea):
+def test_build_retry_needs_a_policy_for_a_linked_task(worker):
+    allow("mail.send", mode="manual", retries_after_deploy=True)
     worker.fail(**task(errbacks=[REFUND]))
     worker.beat(build="2")
-    builds.check()
-    FailureGroup.objects.update(state="fixed", fixed_in_generation="2")
     assert builds.check() == 0
-    client, url = signed_in(lea), FailureGroup.objects.get().get_absolute_url()
-    assert "billing.refund" in get_text(client.get(url), "#manual-links")
 
     allow("billing.refund")
-    assert not select(client.get(url), "#manual-links")
+
     assert builds.check() == 1
 
 

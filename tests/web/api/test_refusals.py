@@ -170,15 +170,15 @@ def test_build_that_has_refused_releases_nothing_and_restarts_release_a_few_time
     assert counts == expected
 
 
-@pytest.mark.parametrize("is_fixed", [False, True])
-def test_released_letter_without_a_policy_is_sent_only_by_its_fix(is_fixed):
+@pytest.mark.parametrize("has_deploy_retry", [False, True])
+def test_released_letter_is_sent_only_if_its_policy_retries_after_a_deploy(has_deploy_retry):
     old = deploy("1")
     refuse(old, claim(old, old.fail(build="1")))
     builds.check()
-    if is_fixed:
-        FailureGroup.objects.update(state="fixed", fixed_in_generation="2")
+    if has_deploy_retry:
+        RecoveryPolicy.objects.create(source="billing", mode="manual", retries_after_deploy=True)
 
-    assert len(claim_automatic(deploy("2"))) == is_fixed
+    assert len(claim_automatic(deploy("2"))) == has_deploy_retry
     assert DeadLetter.objects.get().hold_reason is None
 
 

@@ -9,7 +9,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
-from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, GroupState
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_user
 from tests.support.seeding import seed_letters
@@ -21,8 +21,6 @@ MAX_QUERIES = 36
 MAX_BYTES = 60_000
 QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45}
 """Pages that include a recovery preview."""
-LINKED_TASK_QUERIES = 3
-"""The page of a fixed group also looks for linked tasks that the new build will not recover."""
 PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
 
 
@@ -52,9 +50,8 @@ def test_every_page_is_within_budget(seeded_client):
 def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
     groups = FailureGroup.objects.exclude(sample_letter_id=None).order_by("title", "location", "message_type")
     budgets = {}
-    for group in [*groups.filter(state=GroupState.FIXED)[:3], *groups.exclude(state=GroupState.FIXED)[:12]]:
-        extra = LINKED_TASK_QUERIES if group.state == GroupState.FIXED else 0
-        budgets[group.get_absolute_url()] = MAX_QUERIES + extra
+    for group in groups[:15]:
+        budgets[group.get_absolute_url()] = MAX_QUERIES
         budgets[reverse("deadletters:letter_detail", args=[group.sample_letter_id])] = MAX_QUERIES
 
     costs = {url: measure(seeded_client, url) for url in budgets}
@@ -64,7 +61,7 @@ def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
 
 
 def test_pages_of_one_source_are_within_budget(seeded_client):
-    group = FailureGroup.objects.exclude(state=GroupState.FIXED).latest("letters")
+    group = FailureGroup.objects.latest("letters")
     urls = [get_url("overview"), get_url("group_list"), group.get_absolute_url()]
 
     costs = {url: measure(seeded_client, f"{url}?source=inbox") for url in urls}

@@ -4,15 +4,13 @@ import pytest
 from django.contrib.auth.models import Permission
 
 from deadletters.base import permissions
-from deadletters.models import FailureGroup, RecoveryPolicy
+from deadletters.models import RecoveryPolicy
 from tests.support import shell
 from tests.support.action_requests import destination_request, edit_request
 from tests.support.admin_rows import admin_url
 from tests.support.api import APIClient
 from tests.support.changes import table_checksums
 from tests.support.factories import create_letter
-from tests.support.grouping import create_group, get_action_data
-from tests.support.html import get_form_data
 from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.essential, pytest.mark.django_db, pytest.mark.usefixtures("woken")]
@@ -26,30 +24,6 @@ def retry_now_by_disposition_in_api(api, _page, _tmp_path):
 def retry_now_by_decision_in_cli(api, _page, _tmp_path):
     letter = create_letter()
     return lambda: shell.run("triage", letter.pk, "--decision=retry_now", "--as", api.user.username)
-
-
-def fixed_group_on_page(_api, page, _tmp_path):
-    group = create_group()
-    data = get_action_data(page.get(group.get_absolute_url()), "resolve", fixed_in_generation="build-2")
-    return lambda: page.post(get_url("group_triage", group), data)
-
-
-def fixed_group_in_admin(_api, page, _tmp_path):
-    url = admin_url(FailureGroup, "change", create_group().pk)
-    data = get_form_data(page.get(url), "#failuregroup_form")
-    return lambda: page.post(url, {**data, "state": "fixed", "fixed_in_generation": "build-2"})
-
-
-def other_build_for_fixed_group_in_api(api, _page, _tmp_path):
-    group = create_group(state="fixed", fixed_in_generation="build-9")
-    return lambda: api.patch(f"groups/{group.pk}/", {"fixed_in_build": "build-2"})
-
-
-def merge_into_fixed_group(_api, page, _tmp_path):
-    target, source = create_group(2, state="fixed", fixed_in_generation="build-2"), create_group(state="resolved")
-    url = f"{get_url('group_merge')}?ids={target.pk.hex}{source.pk.hex}"
-    data = get_form_data(page.get(url))
-    return lambda: page.post(url, data)
 
 
 def edit_and_recover_on_page(_api, page, _tmp_path):
@@ -83,10 +57,6 @@ def delete_policy_on_page(_api, page, _tmp_path):
     [
         retry_now_by_disposition_in_api,
         retry_now_by_decision_in_cli,
-        fixed_group_on_page,
-        fixed_group_in_admin,
-        other_build_for_fixed_group_in_api,
-        merge_into_fixed_group,
         edit_and_recover_on_page,
         edit_and_recover_in_cli,
         retry_destination,

@@ -417,7 +417,7 @@ def test_merging_and_unmerging_cannot_spread_a_decision_for_every_source(member,
 
 
 @pytest.mark.sweep
-@pytest.mark.parametrize(("changes", "action"), [(HOLD, "hold"), (MUTE, "mute"), (FIXED, "resolve")])
+@pytest.mark.parametrize(("changes", "action"), [(HOLD, "hold"), (MUTE, "mute")])
 def test_repeating_a_decision_extends_it_to_the_users_sources(member, admin_user, admin_client, changes, action):
     group = get_group(create_in_group(INBOX))
     change_group(group_id=group.pk, user=member, changes=changes)
@@ -439,19 +439,17 @@ def test_mute_does_not_hide_sources_that_join_later_from_the_overview(member):
     assert [row.sources for row in get_backlog(now=timezone.now()).needing_person] == [[OUTBOX]]
 
 
-@pytest.mark.parametrize(("changes", "label", "action"), [(HOLD, "Held", "release"), (FIXED, "Resolved", "reopen")])
-def test_state_is_shown_for_its_sources_and_their_team_can_end_it(member, client, changes, label, action):
+def test_hold_is_shown_for_its_sources_and_their_team_can_end_it(member, client):
     group = get_group(create_in_group(INBOX))
-    change_group(group_id=group.pk, user=member, changes=changes)
+    change_group(group_id=group.pk, user=member, changes=HOLD)
     create_in_group(OUTBOX)
     client.force_login(member)
 
     for source in ("inbox", "outbox"):
         row = get_text(client.get(get_url("group_list"), {"source": source}), "[data-row] .group-meta")
-        assert (label in row) is (source == "inbox")
-    assert select(client.get(group.get_absolute_url()), f"input[name=action][value={action}]")
-    ending = RELEASE if action == "release" else {"state": "ongoing", "fixed_in_generation": None}
-    assert change_group(group_id=group.pk, user=member, changes=ending).after["state"] == "ongoing"
+        assert ("Held" in row) is (source == "inbox")
+    assert select(client.get(group.get_absolute_url()), "input[name=action][value=release]")
+    assert change_group(group_id=group.pk, user=member, changes=RELEASE).after["state"] == "ongoing"
 
 
 @pytest.mark.django_db(transaction=True)
@@ -499,23 +497,10 @@ def test_new_mute_does_not_spread_the_conditions_of_a_narrower_one(member, admin
     assert group not in FailureGroup.objects.filter(IsFullyMuted(until, OUTBOX))
 
 
-@pytest.mark.parametrize("by_merge", [False, True])
-def test_fix_retries_only_sources_that_its_user_may_recover(stranger, admin_user, by_merge):
-    user = join(join(stranger, [INBOX], RECOVER), None, TRIAGE)
-    own = create_in_group(INBOX, cause="terminal")
-    group = get_group(own)
-    change_group(group_id=group.pk, user=admin_user if by_merge else user, changes=FIXED)
-    if by_merge:
-        resolved = get_group(create_in_group(INBOX, "b" * 16, status=RecoveryStatus.RECOVERED))
-        change_group(group_id=resolved.pk, user=user, changes={"state": "resolved"})
-        merging.merge_groups(target_id=group.pk, merged_ids=[resolved.pk], user=user)
-    other = create_in_group(OUTBOX, cause="terminal")
+def test_resolving_in_a_build_needs_only_the_triage_permission(stranger):
+    group = get_group(create_in_group(INBOX))
 
-    assert (get_restriction(own), get_restriction(other)) == ("awaits_build", None)
-    create_build(service="shop", build="build-2", types=[own.message_type])
-    assert list(build_retries.build_retry_letters(group.pk, "build-2")) == [own]
-    FailureGroup.objects.update(fixed_sources=None)
-    assert set(build_retries.build_retry_letters(group.pk, "build-2")) == {own, other}
+    assert change_group(group_id=group.pk, user=join(stranger, [INBOX], TRIAGE), changes=FIXED)
 
 
 def test_fix_leaves_the_letters_of_other_sources_to_their_policy(member):

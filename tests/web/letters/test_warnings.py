@@ -15,7 +15,6 @@ from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.models import (
     DeadLetter,
     Decision,
-    FailureGroup,
     RecoveryRun,
     RecoveryStatus,
     RunKind,
@@ -23,7 +22,6 @@ from deadletters.models import (
 from deadletters.recovery import services as run_services
 from deadletters.recovery import snapshot, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries import build_retries
 from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.letters import services
@@ -39,7 +37,6 @@ from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
-from tests.support.factories import create_build
 from tests.support.html import get_form_data, get_text, select
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, reason_counts
 from tests.support.scheduling import scan
@@ -127,14 +124,11 @@ def test_only_a_letter_without_warnings_is_recovered_automatically(memory, opera
     letter = create(memory, operator)
     is_automatic = create is failed_again_without_a_warning
     refingerprint.update_groups()
-    FailureGroup.objects.update(state="fixed", fixed_in_generation="b-2")
-    create_build(service="shop", build="b-2")
     letter.refresh_from_db()
 
     assert (
         get_wait(letter, now=timezone.now()).decision not in (Decision.HAS_WARNINGS, Decision.IN_FLIGHT)
     ) == is_automatic
-    assert bool(build_retries.build_retry_fixed_groups("b-2", "", 10)) == is_automatic
     DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))
     scan()
     assert is_sent() == is_automatic

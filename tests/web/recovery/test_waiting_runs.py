@@ -201,14 +201,6 @@ def test_letter_leads_to_a_run_that_starts_later(page, operator):
     assert wait.time["datetime"] == starts_at.isoformat()
 
 
-def test_letter_says_that_it_waits_for_the_rollout_of_its_fix(page):
-    letter = create_letter(cause="terminal")
-    update_groups()
-    FailureGroup.objects.update(state="fixed", state_at=timezone.now(), fixed_in_generation="b-2")
-
-    assert select(page.get(letter.get_absolute_url()), "[data-wait=awaits_build]")
-
-
 def test_letter_leads_to_the_earlier_letter_of_its_stream(page):
     stream_id = uuid4()
     earlier = create_letter(stream_id=stream_id, cause="terminal")

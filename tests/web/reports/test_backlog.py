@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, REDELIVERED
-from deadletters.models import DeadLetter, FailureGroup, GroupState, Occurrence, RunState
+from deadletters.models import DeadLetter, Occurrence, RunState
 from deadletters.reports import backlog
 from deadletters.triage.groups import refingerprint, rollup
 from tests.db.triage.groups.test_waits import TOMORROW, create_scheduled
@@ -81,17 +81,6 @@ def test_groups_in_a_manual_run_do_not_hide_one_that_needs_a_person(page):
     manual = create_old_manual_group()
 
     assert list_needing_person(page) == [manual]
-
-
-@pytest.mark.usefixtures("one_group_at_first")
-def test_scheduled_group_whose_fix_is_overdue_is_found(page):
-    overdue, *_others = create_scheduled_groups(3)
-    long_ago = timezone.now() - timedelta(days=2)
-    FailureGroup.objects.filter(pk=overdue.pk).update(
-        state=GroupState.FIXED, fixed_in_generation="next", state_at=long_ago, last_seen_at=long_ago
-    )
-
-    assert list_needing_person(page) == [overdue]
 
 
 @pytest.mark.usefixtures("one_group_at_first")

@@ -24,17 +24,13 @@ END $$;
 --
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
 --   * It has no warnings, and each of its linked tasks has an automatic policy.
---   * The group is not marked as fixed in another build.
---   * The fix of a user with limited permissions applies only to their sources. The other letters stay out of the
---     build retry that it sets off, and on other builds they are treated as if the group were not fixed.
 --   * The letter has been neither retried nor dead-lettered on this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
 --     build dead-lettered it, or to any service if that build is unknown.
---   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project
---     and has had no build retry of its own on this build.
---   * Its policy retries after a deploy, or p_with_fixes is true and its group is marked as fixed in this build.
---     A policy retries an imported letter only on a build of its source's own workers. A failure that names no build
---     may be one of this build, unless it is older than the deploy.
+--   * For an imported letter, the build is one of its source's own workers. For any other, it is one of this project,
+--     and p_source is ''.
+--   * Its policy retries after a deploy. A failure that names no build may be one of this build, unless it is older than
+--     the deploy.
 --
 -- p_policies: for a simulation; see policies.sql.
 -- can_start: no other letter of its stream has to go first.
@@ -42,29 +38,21 @@ END $$;
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of a group's. PostgreSQL inlines this
 -- function, and the caller must select a group or a letter, or set a timeout. Takes no locks.
 CREATE FUNCTION deadletters_build_retry_candidates(
-    p_build text, p_source text, p_now timestamptz, p_with_fixes boolean DEFAULT true, p_policies jsonb DEFAULT NULL
+    p_build text, p_source text, p_now timestamptz, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (dead_letter_id uuid, group_id uuid, can_start boolean) LANGUAGE sql STABLE AS $$
-    SELECT l.dead_letter_id, g.group_id,
+    SELECT l.dead_letter_id, f.group_id,
            l.stream_id IS NULL OR NOT EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id))
                                   AND NOT EXISTS (SELECT FROM deadletters_blocking_letter(l))
-      FROM deadletters_failure_groups g
-      JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
+      FROM deadletters_group_fingerprints f
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
-     CROSS JOIN LATERAL (
-           SELECT g.state = 'fixed' AND (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS applies) fix
-     WHERE fix.applies = (g.state = 'fixed' AND g.fixed_in_generation = p_build)
-       AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+     WHERE l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND l.generation IS DISTINCT FROM p_build AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND p_source IN ('', l.source_table)
        -- Each check of the builds reads the open letters, so the cheaper conditions come first.
        AND (SELECT true FROM deadletters_generations b
              WHERE b.build = p_build AND b.source = p_source
                AND CASE
-                   WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL
-                       AND (p_source <> '' OR fix.applies AND deadletters_follows_project(l.source_table) AND NOT EXISTS (
-                            SELECT FROM deadletters_recovery_runs r
-                             WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
-                               AND r.generation = p_build AND r.kind = 'build_retry' AND r.generation_source = l.source_table))
+                   WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL AND deadletters_workers_since(p_source) IS NOT NULL
                    WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                    WHEN l.source_table = 'wh_outbox' THEN
                        NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
@@ -72,12 +60,10 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                                    WHERE o.build = l.generation AND o.service = b.service AND o.source = '')
                    ELSE b.types @> ARRAY[l.message_type] END
                AND CASE
-                   WHEN fix.applies AND p_with_fixes
-                        OR (l.generation NOT IN ('', 'unversioned') OR l.dead_lettered_at < coalesce(b.deployed_at, p_now))
+                   WHEN (l.generation NOT IN ('', 'unversioned') OR l.dead_lettered_at < coalesce(b.deployed_at, p_now))
                         AND (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(
                                     l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason,
                                     l.error_class, l.error_code, p_policies) p)
-                        AND (l.origin IS NULL OR deadletters_workers_since(p_source) IS NOT NULL)
                         AND NOT deadletters_was_offered(l.dead_letter_id, l.row_version, b.id)
                    THEN NOT EXISTS (SELECT FROM deadletters_occurrences e
                                      WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
@@ -92,64 +78,6 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
     SELECT c.dead_letter_id FROM deadletters_build_retry_candidates(p_build, p_source, p_now) c WHERE c.group_id = p_group
 $$;
 
--- Returns true if a group has had a retry on a build of p_source. A connector may have followed the project
--- earlier, so the project's build retry counts if it can have included its letters. Takes no locks.
-CREATE FUNCTION deadletters_has_build_retry(p_group deadletters_failure_groups, p_build text, p_source text) RETURNS boolean
-LANGUAGE sql STABLE AS $$
-    SELECT EXISTS (SELECT FROM deadletters_recovery_runs r
-                    WHERE (r.group_id = p_group.group_id OR r.run_id = ANY (p_group.inherited_runs))
-                      AND r.generation = p_build AND r.kind = 'build_retry'
-                      AND (r.generation_source = p_source
-                           OR r.generation_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
-                              AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))
-$$;
-
--- Returns true if a letter can expect a retry on p_build, the build that fixes its group, and that run does not exist yet.
---
---   * Before the rollout, its workers must name their builds, and the name must not be that of another source's build.
---   * During the rollout, it must not have failed on the build.
---   * After the rollout, it must be eligible, and no other build must have replaced this one.
---
--- The caller checks for mutes, and that the schedule is enabled. Takes no locks.
-CREATE FUNCTION deadletters_awaits_fix(p_letter uuid, p_build text, p_now timestamptz) RETURNS boolean
-LANGUAGE plpgsql STABLE{{by_key}} AS $$
-DECLARE
-    v_letter record;
-    v_source text;
-BEGIN
-    SELECT l.source_table, l.generation, l.origin IS NULL AS is_native, l.destination INTO v_letter
-      FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter;
-    IF NOT FOUND OR p_build = 'unversioned' THEN
-        RETURN false;
-    END IF;
-    v_source := CASE WHEN deadletters_follows_project(v_letter.source_table) THEN '' ELSE v_letter.source_table END;
-
-    IF deadletters_has_deployed(v_letter.source_table, p_build) THEN
-        RETURN EXISTS (
-            SELECT FROM deadletters_generations b
-             WHERE b.build = p_build AND b.source = v_source
-               AND (b.deployed_at IS NULL OR NOT EXISTS (
-                    SELECT FROM deadletters_generations o
-                     WHERE o.source = b.source AND o.service = b.service AND o.last_seen_at > b.last_seen_at
-                       AND o.deployed_at IS NOT NULL))
-        ) AND EXISTS (
-            SELECT FROM deadletters_build_retry_candidates(p_build, v_source, p_now) c
-              JOIN deadletters_failure_groups g ON g.group_id = c.group_id
-             WHERE c.dead_letter_id = p_letter AND (NOT deadletters_has_build_retry(g, p_build, v_source) OR EXISTS (
-                   -- Such a run has no items yet.
-                   SELECT FROM deadletters_recovery_runs r
-                    WHERE r.group_id = g.group_id AND r.generation = p_build AND r.state = 'preparing')));
-    END IF;
-
-    RETURN (v_letter.is_native OR v_letter.destination IS NOT NULL)
-       AND EXISTS (SELECT FROM deadletters_get_restriction(p_letter, p_now) r WHERE r.restriction = 'awaits_build')
-       AND NOT EXISTS (SELECT FROM deadletters_occurrences o WHERE o.dead_letter_id = p_letter AND o.generation = p_build)
-       AND (EXISTS (SELECT FROM deadletters_generations b WHERE b.build = p_build AND b.source = v_source)
-            OR (v_letter.generation NOT IN ('', 'unversioned')) IS TRUE
-               AND (v_letter.is_native OR deadletters_workers_since(v_letter.source_table) IS NOT NULL)
-               AND NOT EXISTS (SELECT FROM deadletters_generations b WHERE b.build = p_build AND b.deployed_at IS NOT NULL));
-END $$;
-
 -- Returns the next p_limit groups after p_after in id order. is_due: a policy retries one of the group's letters on this
 -- build of p_source, and no such run is under way. JIT is off because compiling takes longer than the query.
 CREATE FUNCTION deadletters_build_retry_groups(
@@ -161,23 +89,10 @@ CREATE FUNCTION deadletters_build_retry_groups(
                           AND r.generation_source = p_source
                           -- A run that was stopped before its snapshot has no items for deadletters_was_offered.
                           AND (r.finished_at IS NULL OR r.state = 'stopped' AND r.snapshot_at IS NULL))
-           AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_now, false) c
+           AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_now) c
                         WHERE c.group_id = g.group_id AND c.can_start OFFSET 0)
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id
-$$;
-
--- Returns up to p_limit groups that are marked as fixed in a build of p_source and still need a retry on it.
-CREATE FUNCTION deadletters_build_retry_fixed_groups(
-    p_build text, p_source text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
-) RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
-    SELECT g.group_id
-      FROM deadletters_failure_groups g
-     WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
-       AND NOT deadletters_has_build_retry(g, p_build, p_source)
-       AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, p_source, p_now))
-     ORDER BY g.group_id
-     LIMIT p_limit
 $$;
 
 -- Creates or refreshes the project's builds.

@@ -140,7 +140,7 @@ BEGIN
         max_recoveries := l.max_recoveries;
         sends_left := l.max_recoveries - least(l.recovery_attempts, l.max_recoveries);
         deploy_retry := CASE
-            WHEN NOT l.retries_after_deploy OR NOT l.can_be_sent OR l.fixed_in IS NOT NULL
+            WHEN NOT l.retries_after_deploy OR NOT l.can_be_sent
                  OR l.restriction IN ('has_warnings', 'linked_task') THEN 'off'
             WHEN l.generation NOT IN ('', 'unversioned') THEN 'on'
             ELSE 'no_build' END;
@@ -172,10 +172,6 @@ BEGIN
                  AND EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id)) THEN 'stream_blocked'
             WHEN v_run.decision IS NOT NULL THEN v_run.decision
             WHEN l.restriction IN ('held', 'group_held') THEN l.restriction
-            WHEN l.fixed_in IS NOT NULL AND (l.max_recoveries IS NULL OR sends_left = 0 OR l.hold_reason = 'exhausted')
-                 AND coalesce(l.hold_reason, 'exhausted') = 'exhausted' AND l.own_disposition = {{Disposition.NONE}}
-                 AND l.can_be_sent AND NOT l.is_muted AND deadletters_awaits_fix(l.dead_letter_id, l.fixed_in, p_now)
-                THEN 'awaits_build'
             WHEN l.hold_reason IS NOT NULL THEN l.hold_reason
             WHEN NOT l.can_be_sent THEN 'unsupported'
             WHEN l.restriction IN ('in_flight', 'has_warnings') THEN l.restriction
@@ -259,8 +255,7 @@ BEGIN
         kind := CASE
             WHEN l.is_muted AND (decision = 'awaits_build' OR {{decision_kinds}} ->> decision = 'needs_person') THEN 'set_aside'
             WHEN decision = 'in_flight' AND next_recovery_at IS NOT NULL AND p_is_enabled THEN 'automatic'
-            WHEN decision = 'run_paused' AND v_run.has_paused_itself
-                 OR decision = 'awaits_build' AND l.fixed_at <= p_now - {{max_wait}} THEN 'needs_person'
+            WHEN decision = 'run_paused' AND v_run.has_paused_itself THEN 'needs_person'
             ELSE {{decision_kinds}} ->> decision END;
         RETURN NEXT;
     END LOOP;

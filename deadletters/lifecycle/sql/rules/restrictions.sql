@@ -25,11 +25,10 @@ $$;
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
--- fixed_in, fixed_at: the build in which the letter's group is marked as fixed, and since when.
 CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
     restriction text, hold_reason text, own_disposition integer, group_id uuid, holding_group uuid, is_muted boolean,
-    muted_until timestamptz, fixed_in text, fixed_at timestamptz
+    muted_until timestamptz
 ) LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
@@ -40,8 +39,8 @@ RETURNS TABLE (
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
-           WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
-                SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
+           WHEN coalesce(l.muted_until_generation, g.muted_until_generation) IS NOT NULL AND EXISTS (
+                SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation)) AS a(build)
                  WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
                THEN 'awaits_build'
            WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
@@ -57,7 +56,7 @@ RETURNS TABLE (
            END,
            hold.reason, own.disposition, g.group_id, holder.group_id,
            g.is_muted IS TRUE OR deadletters_has_own_mute(l.muted_until, l.muted_until_generation, l.source_table, p_now),
-           greatest(l.muted_until, g.muted_until), g.fixed_in, g.state_at
+           greatest(l.muted_until, g.muted_until)
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
            SELECT CASE WHEN l.recovery_status <> {{RecoveryStatus.HELD}} THEN NULL
@@ -70,18 +69,16 @@ RETURNS TABLE (
                             l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
                   END AS restriction) warned
       LEFT JOIN LATERAL (
-           SELECT g.group_id, g.state_at, covers.mute AS is_muted,
+           SELECT g.group_id, covers.mute AS is_muted,
                   CASE WHEN covers.hold THEN g.held_at END AS held_at,
                   CASE WHEN covers.mute THEN g.muted_until END AS muted_until,
-                  CASE WHEN covers.mute THEN g.muted_until_generation END AS muted_until_generation,
-                  CASE WHEN covers.fix AND g.state = 'fixed' THEN g.fixed_in_generation END AS fixed_in
+                  CASE WHEN covers.mute THEN g.muted_until_generation END AS muted_until_generation
              FROM deadletters_failure_groups g
             -- The decision of a user with limited permissions covers only the letters of their sources.
             CROSS JOIN LATERAL (
                   SELECT (l.source_table = ANY (g.held_sources)) IS NOT FALSE AS hold,
                          deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
-                                              ARRAY[l.source_table], p_now) AS mute,
-                         (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS fix) covers
+                                              ARRAY[l.source_table], p_now) AS mute) covers
             WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
                                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
             LIMIT 1) g ON true
@@ -138,7 +135,5 @@ BEGIN
                          + p.first_delay_seconds * interval '1 second' <= p_now
                          OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))
                     ELSE p.retries_after_deploy AND NOT deadletters_is_replaced(
-                             p_build, CASE WHEN l.origin IS NULL THEN '' ELSE l.source_table END)
-                         OR EXISTS (SELECT FROM deadletters_failure_groups g
-                                     WHERE g.group_id = r.group_id AND g.fixed_in_generation = p_build) END);
+                             p_build, CASE WHEN l.origin IS NULL THEN '' ELSE l.source_table END) END);
 END $$;

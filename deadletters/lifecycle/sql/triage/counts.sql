@@ -270,8 +270,7 @@ BEGIN
                        WHEN 'resolved' THEN e.last
                        WHEN 'fixed' THEN (
                            SELECT max(b.seen_at::timestamptz) FROM jsonb_each_text(e.last_seen_by_build) b(build, seen_at)
-                            WHERE CASE WHEN e.source_table <> ALL (r.fixed_sources) THEN false
-                                       WHEN deadletters_includes_fix(e.source_table, b.build, r.fixed_in_generation)
+                            WHERE CASE WHEN deadletters_includes_fix(e.source_table, b.build, r.fixed_in_generation)
                                        THEN deadletters_build_concerns_source(f.group_id, r.fixed_in_generation, e.source_table)
                                   END)
                        END) AS regressed_at

@@ -93,9 +93,8 @@ class GroupRow:
 
     @property
     def has_state(self) -> bool:
-        """False if the group is held or fixed only for other sources than the one that is counted."""
-        limits = {GroupState.HELD.value: self.group.held_sources, GroupState.FIXED.value: self.group.fixed_sources}
-        covered = limits.get(self.group.state)
+        """False if the group is held only for other sources than the one that is counted."""
+        covered = self.group.held_sources if self.group.state == GroupState.HELD else None
         return not self.source or covered is None or self.source in covered
 
     @property

@@ -7,10 +7,8 @@ from dataclasses import dataclass
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
-from deadletters.lifecycle.rules import OPEN
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.queries import listing
-from deadletters.triage.letters.queries.detail import MANUAL_LINKS
 
 SAMPLE_SIZE = 200
 TOP_VALUES = 6
@@ -51,10 +49,3 @@ def get_recent_letters(filters: LetterFilter) -> RecentLetters:
         destinations=destinations.most_common(TOP_VALUES),
         builds=Counter(letter.generation for letter in letters if letter.generation).most_common(TOP_VALUES),
     )
-
-
-def list_manual_links(newest: Sequence[DeadLetter]) -> list[str]:
-    """Return the linked tasks that keep the open ones of these letters out of automatic recovery."""
-    letters = DeadLetter.objects.filter(pk__in=[letter.pk for letter in newest if letter.recovery_status == OPEN])
-    links = letters.filter(origin__has_key="linked_tasks").values_list(MANUAL_LINKS, flat=True)
-    return sorted({name for names in links for name in names})

@@ -85,7 +85,7 @@ SELECT w.letter_id, w.decision, CASE
                    SELECT g.muted_until_generation FROM deadletters_failure_groups g
                     WHERE g.group_id = r.group_id AND (l.source_table = ANY (g.muted_sources)) IS NOT FALSE
                     LIMIT 1) g ON true
-             CROSS JOIN unnest(ARRAY[l.muted_until_generation, g.muted_until_generation, r.fixed_in])
+             CROSS JOIN unnest(ARRAY[l.muted_until_generation, g.muted_until_generation])
                    WITH ORDINALITY AS b(build, number)
              WHERE b.build <> '' ORDER BY deadletters_has_deployed(l.source_table, b.build), b.number LIMIT 1)
        ELSE (SELECT refusal_text FROM deadletters_get_refusal(w.letter_id)) END AS fact

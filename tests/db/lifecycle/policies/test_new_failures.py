@@ -29,7 +29,6 @@ HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
 MUTES = {
     "time": {"muted_until": timezone.now() + timedelta(days=1)},
     "build": {"muted_until_generation": "v9"},
-    "fixed": {"state": "fixed", "fixed_in_generation": "v9"},
 }
 
 

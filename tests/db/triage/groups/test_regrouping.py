@@ -4,7 +4,6 @@ from contextlib import suppress
 from datetime import timedelta
 
 import pytest
-from django.contrib.auth.models import Permission
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.utils import timezone
 
@@ -342,15 +341,3 @@ def test_merge_keeps_the_later_mute(groups, operator):
     merged = merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk, groups[2].pk], user=operator)
 
     assert merged.muted_until == max(times)
-
-
-def test_restoring_a_fixed_group_needs_the_recover_permission(groups, operator):
-    change_group(group_id=groups[1].pk, user=operator, changes={"state": "fixed", "fixed_in_generation": "v9"})
-    merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk], user=operator)
-    user = create_user("triager")
-    user.user_permissions.set(Permission.objects.filter(codename__in=["triage", "view_deadletter"]))
-
-    with pytest.raises(PermissionDenied):
-        unmerge_group(group_id=groups[1].pk, user=user)
-
-    assert unmerge_group(group_id=groups[1].pk, user=operator).state == "fixed"

@@ -13,7 +13,6 @@ from deadletters.models import (
     DeadLetter,
     Disposition,
     FailureGroup,
-    GroupState,
     ItemState,
     RunState,
 )
@@ -22,8 +21,7 @@ from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.queries.waits import count_waits
 from queues.db import execute, fetch_value
-from tests.support.factories import NOON, create_build, create_letter, create_run
-from tests.support.protocol import RemoteWorker
+from tests.support.factories import NOON, create_letter, create_run
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
@@ -103,41 +101,6 @@ def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted(
     assert classify() == {"muted": SET_ASIDE}
 
 
-def mark_fixed():
-    refingerprint.update_groups()
-    FailureGroup.objects.update(state=GroupState.FIXED, fixed_in_generation="next")
-
-
-@pytest.mark.parametrize(
-    ("fields", "expected"),
-    [
-        ({}, {"awaits_build": AUTOMATIC}),
-        ({"recovery_status": HELD, "hold_reason": "exhausted"}, {"awaits_build": AUTOMATIC}),
-        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, {"has_warnings": PERSON}),
-        ({"generation": "unversioned"}, {"manual": PERSON}),
-        ({"muted_until": TOMORROW}, {"manual": SET_ASIDE}),
-    ],
-)
-def test_letter_waits_for_a_fix_only_if_its_build_will_retry_it(fields, expected):
-    create_letter(cause="terminal")
-    DeadLetter.objects.update(**fields)
-    mark_fixed()
-
-    assert classify() == expected
-
-
-@pytest.mark.parametrize("cause", ["terminal", "attempts_exhausted"])
-def test_fix_needs_a_person_a_day_after_it_was_marked_unless_the_group_is_muted(cause):
-    create_letter(cause=cause, dead_lettered_at=NOON - timedelta(days=7))
-    mark_fixed()
-    FailureGroup.objects.update(state_at=NOON)
-    assert classify(now=NOON + timedelta(hours=23)) == {"awaits_build": AUTOMATIC}
-    assert classify(now=NOON + timedelta(hours=24)) == {"awaits_build": PERSON}
-
-    FailureGroup.objects.update(muted_until_generation="next")
-    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
-
-
 def test_missing_handler_needs_a_person_unless_the_group_is_muted():
     create_letter(cause="no_handler", dead_lettered_at=NOON)
     refingerprint.update_groups()
@@ -145,28 +108,6 @@ def test_missing_handler_needs_a_person_unless_the_group_is_muted():
 
     FailureGroup.objects.update(muted_until=TOMORROW)
     assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
-
-
-def test_letter_needs_a_person_again_if_the_fix_is_a_build_of_another_source():
-    worker = RemoteWorker()
-    worker.beat()
-    worker.fail()
-    DeadLetter.objects.update(generation="current")
-    mark_fixed()
-    assert classify() == {"awaits_build": AUTOMATIC}
-
-    create_build(source="shipping", service="shipping", build="next")
-    assert classify() == {"manual": PERSON}
-
-
-@pytest.mark.parametrize("fields", [{}, {"cause": "terminal"}])
-def test_fix_is_not_automatic_while_the_schedule_is_disabled(fields):
-    create_scheduled()
-    DeadLetter.objects.update(**fields)
-    mark_fixed()
-    PeriodicTask.objects.update(enabled=False)
-
-    assert classify() == {"schedule_disabled": PERSON}
 
 
 @pytest.mark.parametrize(

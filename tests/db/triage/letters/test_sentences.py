@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import HELD
-from deadletters.models import DeadLetter, Decision, FailureGroup, GroupState, RecoveryPolicy
+from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryPolicy
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.queries.waits import count_waits
 from deadletters.triage.letters import services
@@ -82,16 +82,6 @@ def test_end_of_automation_says_which_limit_was_reached(sends, hours, expected):
     RecoveryPolicy.objects.filter(pk=get_decisions()[0].policy_id).update(max_recoveries=7)
 
     assert expected in describe(letter)
-
-
-@pytest.mark.parametrize(
-    "fields", [{"state": GroupState.FIXED, "fixed_in_generation": "v9"}, {"muted_until_generation": "v9"}]
-)
-def test_awaited_build_is_named(fields):
-    letter = create_waiting()
-    FailureGroup.objects.update(**fields)
-
-    assert "build “v9”" in describe(letter)
 
 
 def test_mute_is_named_if_it_sets_another_wait_aside():
