@@ -78,7 +78,6 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/recover", letter_actions.recover, name="letter_recover"),
     path("letters/<uuid:dead_letter_id>/notes", letter_actions.add_note, name="letter_add_note"),
     path("letters/<uuid:dead_letter_id>/assign", letter_actions.triage, {"name": "assign"}, name="letter_assign"),
-    path("letters/<uuid:dead_letter_id>/mute", letter_actions.triage, {"name": "mute"}, name="letter_mute"),
     path("letters/<uuid:dead_letter_id>/reveal", reveal.reveal, name="letter_reveal"),
     path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="payload_edit"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="payload_version"),

@@ -52,8 +52,7 @@ class FailureGroupAdmin(TriageAdmin):
         "last_seen_at",
     )  # fmt: skip
     triage_fields = (
-        "owner", "state", "fixed_in_generation", "operator_disposition", "muted_until", "muted_until_generation",
-        "ticket", "runbook",
+        "owner", "state", "fixed_in_generation", "operator_disposition", "muted_until", "ticket", "runbook",
     )  # fmt: skip
     readonly_fieldsets = {
         "Error": (

@@ -11,12 +11,10 @@ from typing import Any
 from urllib.parse import urlencode
 
 from django.db.models import (
-    BooleanField,
     Case,
     Count,
     Exists,
     F,
-    Func,
     Max,
     OuterRef,
     Q,
@@ -75,9 +73,6 @@ EVENT_WINDOW = timedelta(hours=24)
 SETUP_TIME = timedelta(hours=1)
 """The least time that a new source gets to connect its first worker."""
 _IS_NOTIFICATION = Q(source_table=OUTBOX, message_type=ALERT_MESSAGE_TYPE)
-_HAS_DEPLOYED = Func(
-    "source_table", "muted_until_generation", function="deadletters_has_deployed", output_field=BooleanField()
-)
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -106,7 +101,7 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may
     # read the letters of all groups for each group.
     open_types = (
-        _get_unmuted_letters(rule, now)
+        _get_letters(rule)
         .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.PENDING)
         .order_by("error_fingerprint")
@@ -134,7 +129,7 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterator[Finding]:
     old = (
-        _get_unmuted_letters(rule, now)
+        _get_letters(rule)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False, dead_lettered_at__lt=cutoff)
         .filter(last_event__isnull=False)  # Otherwise no transition has held it, as when SQL inserted it.
@@ -285,10 +280,6 @@ def add_source(path: str, rule: AlertRule) -> str:
 def _get_letters(rule: AlertRule) -> QuerySet[DeadLetter]:
     letters = group_types.select_letters(rule.source)
     return letters.filter(type_key__startswith=rule.message_type) if rule.message_type else letters
-
-
-def _get_unmuted_letters(rule: AlertRule, now: datetime) -> QuerySet[DeadLetter]:
-    return _get_letters(rule).filter(Q(muted_until_generation=None) | Q(_HAS_DEPLOYED)).exclude(muted_until__gt=now)
 
 
 def _get_window_start(rule: AlertRule, now: datetime) -> datetime:

@@ -166,7 +166,7 @@ _WITH_COUNTS = ("bulk_triage", "run_start", "run_end_wait", "run_stop", "downloa
 _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("requested"),
     "fixed_in_generation": gettext_lazy("resolved in build"),
-    "muted_until_generation": gettext_lazy("muted until build"),
+    "muted_until_generation": gettext_lazy("muted until build"),  # Only in old entries.
     "perspective": gettext_lazy("perspective"),
     "type": gettext_lazy("type"),
     "mode": gettext_lazy("mode"),

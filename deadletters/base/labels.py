@@ -115,7 +115,6 @@ _OTHER_CODES = {
     gettext_noop("operator disposition"),
     gettext_noop("payload"),
     gettext_noop("muted until"),
-    gettext_noop("muted until generation"),
     gettext_noop("source"),
     gettext_noop("state"),
     gettext_noop("until"),

@@ -22,8 +22,7 @@ _AUTOMATIC, _PERSON, _SET_ASIDE, _CLOSED = DecisionKind
 class Decision(StrEnum):
     """Why a letter waits.
 
-    `kind` is the usual kind. `deadletters_decide` returns the actual one: a mute sets a letter aside, and a wait for a
-    deploy needs a person after a day.
+    `kind` is the usual kind. `deadletters_decide` returns the actual one: a mute sets a letter aside.
 
     `general_sentence` is about no particular letter. For letters, use `triage.letters.queries.sentences`, which also
     names the policy or the build, and quotes the warning or the refusal.
@@ -53,15 +52,9 @@ class Decision(StrEnum):
     )
     REQUESTED = "requested", _AUTOMATIC, _("A person has asked for a recovery, which starts shortly.")
     IN_RUN = "in_run", _AUTOMATIC, _("A run is recovering its letters in turn.")
-    AWAITS_BUILD = ("awaits_build", _AUTOMATIC, _("Automatic recovery waits until all workers run the chosen build."))
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
 
     # Open, and set aside.
-    MUTED = (
-        "muted",
-        _SET_ASIDE,
-        _("A person has muted this failure, so automatic recovery waits until the mute ends."),
-    )
     RUN_PAUSED = "run_paused", _SET_ASIDE, _("The run is paused until a person resumes or stops it.")
 
     # Open, and left to a person.

@@ -5,8 +5,6 @@ Triggers append deltas instead of updating shared counter rows, so concurrent fa
 these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
 """
 
-from datetime import UTC, datetime
-
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import Q
@@ -17,9 +15,6 @@ from django.utils.translation import gettext_lazy
 from deadletters.models.letters import Disposition, RecoveryStatus
 from deadletters.models.search import PENDING
 from queues.models import Source
-
-UNTIL_UNMUTED = datetime(9000, 1, 1, tzinfo=UTC)
-"""A `muted_until` from this time on is shown as a mute without an end."""
 
 
 class GroupState(models.TextChoices):
@@ -77,8 +72,6 @@ class FailureGroup(models.Model):
     state_at = models.DateTimeField(db_default=Now())
     owner = models.TextField(null=True, blank=True)
     muted_until = models.DateTimeField(null=True, blank=True)
-    muted_until_generation = models.TextField(null=True, blank=True)
-    muted_at = models.DateTimeField(null=True, editable=False)  # A manual run yields to a mute that is newer than it.
     ticket = models.TextField(null=True, blank=True)
     runbook = models.TextField(null=True, blank=True)
     fixed_in_generation = models.TextField(null=True, blank=True)

@@ -86,7 +86,7 @@ class HoldReason(models.TextChoices):
 WAIT_KEY_SQL = (
     f"(left(message_type, {TYPE_PREFIX}) || ' ' || source_table || ' ' || recovery_status::text"
     " || operator_disposition::text || (next_recovery_at IS NULL)::text || (warnings IS NULL)::text"
-    " || (muted_until IS NULL AND muted_until_generation IS NULL)::text || coalesce(left(hold_reason, 20), '')"
+    " || coalesce(left(hold_reason, 20), '')"
     " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\""
 )
 """The stored facts that tell a letter which is left to a person from the others. See `groups.queries.waits`."""
@@ -192,8 +192,6 @@ class DeadLetter(models.Model):
     occurrence_count = models.IntegerField(db_default=1)
     first_dead_lettered_at = models.DateTimeField(db_default=Now())
     owner = models.TextField(null=True)
-    muted_until = models.DateTimeField(null=True)
-    muted_until_generation = models.TextField(null=True)
     fingerprint_checked_at = models.DateTimeField(null=True)
     envelope_raw = models.BinaryField(null=True)
     envelope_bytes = models.IntegerField(null=True)
@@ -256,7 +254,6 @@ class DeadLetter(models.Model):
                     "last_recovery_at",
                     "next_recovery_at",
                     "recovered_at",
-                    "muted_until",
                     "decided_at",
                 ),
             ),

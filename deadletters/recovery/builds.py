@@ -18,19 +18,18 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, transaction
-from django.db.models import BooleanField, Exists, F, Func, OuterRef, Q, QuerySet
+from django.db.models import Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
-from deadletters.audit.log import Actor, record
+from deadletters.audit.log import Actor
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters.selection import BuildRetry
 from deadletters.base.timeouts import is_timeout
 from deadletters.connectors import refusals
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import FailureGroup, Generation, RecoveryPolicy, RecoveryRun, RunKind, SourceToken, SourceWorker
+from deadletters.models import Generation, RecoveryPolicy, RecoveryRun, RunKind, SourceToken, SourceWorker
 from deadletters.models.sources import IS_LIVE_SQL, WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
@@ -78,7 +77,6 @@ def check() -> int:
     unsettled = _get_unsettled_sources()
     current = Generation.objects.filter(pk__in=[*_list_project_builds(live), *_list_source_builds(unsettled)])
     _mark_deployed(current)
-    _unmute_groups()
     _release_refused(unsettled)
     if not is_recovery_enabled():  # The build retries stay pending.
         return 0
@@ -184,25 +182,6 @@ def _mark_deployed(current: QuerySet[Generation]) -> None:
     due = Generation.objects.filter(Exists(successors), deployed_at=None).select_for_update(skip_locked=True)
     if ids := list(due.values_list("pk", flat=True)):
         Generation.objects.filter(pk__in=ids).update(deployed_at=Now())
-
-
-@transaction.atomic
-def _unmute_groups() -> None:
-    """End the mutes of groups whose build has been deployed. Locked groups wait for the next check."""
-    groups = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True)
-    arguments = ("pk", "muted_until_generation", "muted_sources")
-    has_arrived = Func(*arguments, function="deadletters_has_reached_group", output_field=BooleanField())
-    due = groups.filter(has_arrived, muted_until_generation__isnull=False)
-    for group_id, build in due.values_list("pk", "muted_until_generation"):
-        FailureGroup.objects.filter(pk=group_id).update(muted_until_generation=None, row_version=F("row_version") + 1)
-        record(
-            actor=Actor(name=f"build {build}"),
-            action="triage",
-            group_id=group_id,
-            before={"muted_until_generation": build},
-            after={"muted_until_generation": None},
-        )
-        apply.enqueue_group_update(group_id)
 
 
 def _retry_by_policy(build: str, source: str) -> int:

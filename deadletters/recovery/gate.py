@@ -395,7 +395,7 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
             return True
         if not skipped:
             return False
-    store.skip_rejected_items(run.pk, plan)  # Probably the whole group has been held or muted.
+    store.skip_rejected_items(run.pk, plan)  # Probably the whole group has been held.
     return True
 
 

@@ -222,7 +222,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
 
 
 def lock_groups(item_ids: list[UUID]) -> bool:
-    """Make a new hold or mute of these items' groups wait for this transaction, so that nothing is sent after it.
+    """Make a new hold of these items' groups wait for this transaction, so that nothing is sent after it.
 
     If one is already being saved, return False and have the dispatcher try again.
     """
@@ -233,7 +233,7 @@ def lock_groups(item_ids: list[UUID]) -> bool:
 
 
 def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
-    """Skip the held, muted and changed letters among the next `SKIP_BATCH_SIZE`, and return their number."""
+    """Skip the held and changed letters among the next `SKIP_BATCH_SIZE`, and return their number."""
     params: list[Any] = [run_id, SKIP_BATCH_SIZE, plan.include_held]
     return int(fetch_value("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params))
 

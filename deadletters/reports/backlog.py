@@ -28,7 +28,7 @@ MAX_RECOVERIES = 10_000
 _IS_LISTED = f"""
 c.n > 0 AND c.recovery_status IN ({OPEN}, {RECOVERING}, {HELD}) AND %(source)s IN ('', c.source_table)
 AND c.operator_disposition <> {Disposition.HOLD_INDEFINITELY}
-AND NOT deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources, ARRAY[c.source_table], %(now)s)
+AND NOT deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[c.source_table], %(now)s)
 """
 
 # may_need_person only says where to look first. Letters with a time for their retry are left to a person if their run

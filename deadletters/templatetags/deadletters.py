@@ -35,7 +35,6 @@ from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryRun, RecoveryStatus, RunKind
-from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
 from deadletters.triage.letters.descriptions import described, group_title
 from deadletters.triage.queues.queries.usage import list_shown_queues
@@ -217,17 +216,9 @@ def group_status_chip(group: FailureGroup) -> str:
 
 
 @register.simple_tag
-def mute_label(row: DeadLetter | FailureGroup, now: datetime) -> str:
-    """Describe when a letter or group stops being muted. Returns "" if it is not muted."""
-    until = row.muted_until
-    conditions = []
-    if until is not None and until >= UNTIL_UNMUTED:
-        return _("until someone unmutes it")
-    if until is not None and until > now:
-        conditions.append(_("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())})
-    if row.muted_until_generation:
-        conditions.append(_("until build %(build)s") % {"build": row.muted_until_generation})
-    return ", ".join(conditions)
+def mute_label(until: datetime) -> str:
+    """Describe when a group stops being muted."""
+    return _("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())}
 
 
 @register.filter

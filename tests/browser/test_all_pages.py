@@ -39,7 +39,7 @@ def long_values():
     )
     rollup.roll_up()
     texts = dict.fromkeys(("title", "pattern", "message_type", "owner", "ticket", "runbook"), LONG)
-    FailureGroup.objects.update(**texts, state="fixed", fixed_in_generation=LONG, muted_until_generation=LONG)
+    FailureGroup.objects.update(**texts, state="fixed", fixed_in_generation=LONG)
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])
     create_run([letter], scope_label=LONG, actor=LONG, reason=LONG, generation=LONG)

@@ -38,16 +38,16 @@ def test_merge_and_unmerge(open_page, javascript):
 def test_mute_form_shows_the_field_of_the_chosen_condition(open_page):
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", create_group().get_absolute_url())
-    build = page.get_by_label("Build", exact=True)
+    date = page.locator("[name=muted_until]")
 
     page.locator("summary", has_text="Mute").click()
-    expect(build).to_be_hidden()
-    page.get_by_label("Mute", exact=True).select_option("muted_until_generation")
-    build.fill("build-2")
+    expect(date).to_be_hidden()
+    page.get_by_label("Mute", exact=True).select_option("muted_until")
+    date.fill("2099-06-01T12:00")
     submit_popover(page, "Mute")
 
     expect(page.get_by_role("button", name="Unmute")).to_be_visible()
-    assert FailureGroup.objects.get().muted_until_generation == "build-2"
+    assert FailureGroup.objects.get().muted_until.year == 2099
 
 
 def test_conflict_keeps_the_input(open_page):

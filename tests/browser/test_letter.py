@@ -173,16 +173,3 @@ def test_letter_is_assigned_with_the_keyboard(open_page):
     page.keyboard.press("Enter")
 
     expect(page.locator("[data-owner]")).to_have_text("lea")
-
-
-@pytest.mark.slow
-def test_letter_is_muted_until_a_build(open_page, operator):
-    letter, page = create_letter(), open_page()
-    sign_in(page, "olga", letter.get_absolute_url())
-
-    page.locator("summary", has_text="Mute").click()
-    expect(page.get_by_label("Mute until (")).to_be_visible()
-    page.get_by_label("Mute until build").fill("build-9")
-    page.get_by_role("button", name="Mute").click()
-
-    expect(page.locator("[data-muted]")).to_contain_text("build-9")

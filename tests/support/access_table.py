@@ -71,7 +71,6 @@ ACCESS_RULES = {
     "letter_recover": action(permissions.RECOVER),
     "letter_add_note": action(permissions.TRIAGE),
     "letter_assign": action(*TRIAGE_PERMISSIONS),
-    "letter_mute": action(*TRIAGE_PERMISSIONS),
     "payload_edit": form_page(permissions.EDIT_PAYLOAD),
     "payload_version": page(),
     "payload_restore": page_action(permissions.EDIT_PAYLOAD),

@@ -6,7 +6,7 @@ from deadletters.triage.letters.actions import ACTIONS
 from deadletters.web.letters.action_forms import describe_state, get_action_digest
 from tests.support.urls import get_url
 
-ACTION_BY_URL = {"letter_assign": "assign", "letter_mute": "mute", "letter_set_status": "hold"}
+ACTION_BY_URL = {"letter_assign": "assign", "letter_set_status": "hold"}
 
 
 def get_hidden_fields(name, letter, decision=""):

@@ -21,9 +21,8 @@ SAMPLE_SIZE = 20
 # The letters of one kind agree in the stored facts that decide a wait.
 _KINDS_SQL = f"""
 SELECT k.*, f.group_id,
-       (k.has_own_mute OR deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
-                                               ARRAY[k.source], %(now)s)) IS TRUE AS is_muted
-  FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.has_own_mute, l.lane, l.is_held,
+       deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[k.source], %(now)s) AS is_muted
+  FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.lane, l.is_held,
                -- A person who releases a letter gives automation its time again.
                min(greatest(n.first_failed_at, l.decided_at)) AS first_failed_at, array_agg(DISTINCT l.build) AS builds,
                count(*) AS letters, max(n.id) AS last_id,
@@ -40,12 +39,10 @@ SELECT k.*, f.group_id,
                       operator_disposition = {Disposition.HOLD_INDEFINITELY} AS is_held,
                       CASE source_table WHEN '{OUTBOX}' THEN destination WHEN '{PERSPECTIVES}' THEN perspective_name
                            ELSE left(message_type, {MAX_TYPE_LENGTH}) END AS lane,
-                      deadletters_has_own_mute(muted_until, muted_until_generation, source_table, %(now)s)
-                      AS has_own_mute,
                       concat_ws(' ', {WAIT_KEY_SQL}, cause, source_reason, error_code, destination IS NULL,
                                 origin -> 'linked_tasks', jsonb_path_query_array(warnings, '$[*].code')) AS kind
                  FROM wh_dead_letters WHERE dead_letter_id = n.dead_letter_id LIMIT 1) l ON true
-         GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, l.kind) k
+         GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, l.kind) k
   LEFT JOIN deadletters_group_fingerprints f USING (fingerprint, version)
   LEFT JOIN deadletters_failure_groups g USING (group_id)
  ORDER BY k.letters DESC, k.task

@@ -54,7 +54,7 @@ def enqueue_group_update(group_id: UUID) -> Cancellation:
     """Create a job for a group's letters and run its first batch. Call this in the transaction of the change.
 
     Returns:
-        The recoveries that the group's hold, mute or fix has cancelled at once. The scheduler cancels any others.
+        The recoveries that the group's hold has cancelled at once. The scheduler cancels any others.
     """
     cancellation = _cancel_held_recoveries(group_id) | cancel_unwanted_recoveries()
     _process_batch(PolicyUpdateJob.objects.create(group_id=group_id))

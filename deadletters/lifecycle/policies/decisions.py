@@ -11,7 +11,6 @@ from django.forms.models import model_to_dict
 from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy, RecoveryStatus
-from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.models.recovery import DeployRetry
 from queues.db import Row, fetch_all, uuid_array
 from queues.store.controls import database_now
@@ -113,7 +112,7 @@ def decide(
             letter_id=row.dead_letter_id,
             decision=Decision(row.decision),
             kind=DecisionKind(row.kind),
-            waits_until=row.waits_until if row.waits_until and row.waits_until < UNTIL_UNMUTED else None,
+            waits_until=row.waits_until,
             run_id=row.run_id,
             next_recovery_at=row.next_recovery_at,
             policy_id=row.policy_id,

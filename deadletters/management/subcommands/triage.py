@@ -23,7 +23,6 @@ from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm
 FIELDS = {**GroupTriageForm.base_fields, **LetterTriageForm.base_fields}
 FLAGS = {column: f"--{column.replace('_', '-')}" for column in FIELDS} | {
     "muted_until": "--mute-until",
-    "muted_until_generation": "--mute-until-build",
     "fixed_in_generation": "--fixed-in-build",
     "operator_disposition": "--decision",
 }
@@ -45,7 +44,7 @@ def register(subparsers: Any) -> None:
         subparsers,
         "triage",
         handle_triage,
-        "assign, mute or update a dead letter or group; an empty value clears a field",
+        "update a dead letter or group, or mute a group; an empty value clears a field",
     )
     _add_target_options(parser)
     _add_field_options(parser, FIELDS)

@@ -40,7 +40,6 @@ GROUP = Shape(
     location=Masked("group.location"),
     type=Masked(lambda row: row.types[0]),
     fixed_in_build=Masked("group.fixed_in_generation", null=True),
-    muted_until_build=Masked("group.muted_until_generation", null=True),
     ticket=Masked("group.ticket", null=True),
     runbook=Masked("group.runbook", null=True),
     state=Choice(GroupState, "group.state"),

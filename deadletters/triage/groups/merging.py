@@ -30,10 +30,7 @@ from deadletters.triage.groups.services import authorize_groups
 from deadletters.triage.letters.services.changes import ChangeSet
 from queues.store.controls import database_now
 
-AUDITED_FIELDS = (
-    "state", "operator_disposition", "owner", "ticket", "runbook",
-    "muted_until", "muted_until_generation",
-)  # fmt: skip
+AUDITED_FIELDS = ("state", "operator_disposition", "owner", "ticket", "runbook", "muted_until")
 
 
 @transaction.atomic
@@ -167,8 +164,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         group.state, group.state_at = GroupState.HELD if group.held_at else GroupState.ONGOING, timezone.now()
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
-    group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
-    group.muted_at, group.held_with = combined.muted_at, []
+    group.muted_until, group.held_with = combined.muted_until, []
     group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may be from before an upgrade.
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group)

@@ -41,12 +41,10 @@ def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
     if has_mute(previous, now):
         already_muted = target.muted_sources if has_mute(target, now) else []
         target.muted_sources = combine_sources(previous.muted_sources, already_muted)
-        target.muted_at = max(filter(None, [target.muted_at, previous.muted_at]), default=None)
     if previous.held_at:
         target.held_with = []  # Only releasing `target` itself ends the combined hold.
         target.held_sources = combine_sources(previous.held_sources, target.held_sources if target.held_at else [])
     target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
-    target.muted_until_generation = target.muted_until_generation or previous.muted_until_generation
     if previous.held_at and not target.held_at:
         # The hold starts now, so that earlier releases of the target's letters do not override it.
         target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()

@@ -20,10 +20,6 @@ from deadletters.triage.groups.queries import counts
 from deadletters.triage.letters.forms import GroupTriageForm
 from deadletters.triage.letters.services.changes import ChangeSet
 
-MUTE_FIELDS = {"muted_until", "muted_until_generation"}
-INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", *MUTE_FIELDS}
-"""Changes to these fields are applied to the group's letters."""
-
 
 @transaction.atomic
 def change_group(
@@ -38,7 +34,7 @@ def change_group(
     """Update a group's triage fields, and return the changes. Nothing is written if no value differs.
 
     Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
-    Holds and mutes reach the first batch of letters immediately and the rest in the background.
+    A hold reaches the first batch of letters immediately and the rest in the background.
 
     Letters of other sources can join the group later. So if the user's permissions are limited, a hold or mute
     covers only the sources that they have now. Repeating a decision extends it to the user's sources.
@@ -69,9 +65,6 @@ def change_group(
     if open_count is not None and cleaned.get("state") == GroupState.RESOLVED and count_open(group) > open_count:
         raise StaleChange
     sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
-    is_wider = group.muted_sources is not None and (sources is None or not set(sources) <= set(group.muted_sources))
-    if is_wider and any(cleaned.get(name) for name in MUTE_FIELDS):
-        cleaned = {**dict.fromkeys(MUTE_FIELDS), **cleaned}  # The other conditions were not meant for these sources.
     cleaned = {**cleaned, **_extend_decisions(user, group, cleaned)}
     changed = ChangeSet.compare(group, cleaned)
     if not changed:
@@ -83,9 +76,8 @@ def change_group(
     values = _build_update(changed, sources)
 
     FailureGroup.objects.filter(pk=group_id).update(**values)
-    if not INHERITED_FIELDS.isdisjoint(changed.after):
-        changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
     if "held_at" in values:
+        changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
         shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
     before, after = changed.as_json()
     after |= changed.cancellation.as_json()
@@ -97,7 +89,7 @@ def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGr
     if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
         regrouping.lock_grouping()  # More than one group may be locked.
     # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
-    return FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
+    return FailureGroup.objects.select_for_update(no_key="operator_disposition" not in changes).get(pk=group_id)
 
 
 def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
@@ -113,10 +105,8 @@ def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
 def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, Any]:
     """Return the changed fields with their timestamps, and with the sources that a new hold or mute covers."""
     values = {**changed.after, "row_version": F("row_version") + 1}
-    if any(changed.after.get(name) for name in MUTE_FIELDS):
+    if changed.after.get("muted_until"):
         values["muted_sources"] = sources
-    if "muted_sources" in values:
-        values["muted_at"] = Now()
     if "state" in changed.after:
         values["state_at"] = Now()
     disposition = changed.after.get("operator_disposition")
@@ -131,12 +121,11 @@ def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, An
 
 def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
     """Return the sources of each hold or mute that `values` repeats, with the user's sources added."""
-    differing = ChangeSet.compare(group, values).after.keys()
     sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
     extended = {}
     if group.is_held and values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
         extended["held_sources"] = combine_sources(group.held_sources, sources)
-    if any(values.get(name) for name in MUTE_FIELDS) and not differing & MUTE_FIELDS:
+    if group.muted_until and values.get("muted_until") == group.muted_until:
         extended["muted_sources"] = combine_sources(group.muted_sources, sources)
     return extended
 
@@ -154,8 +143,8 @@ def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, obje
     sources = get_allowed_sources(user, permissions.TRIAGE)
     if changes == {"operator_disposition": Disposition.NONE}:
         return group.is_held and sources.covers(group.held_sources)
-    is_unmute = bool(changes) and changes.keys() <= MUTE_FIELDS and not any(changes.values())
-    return is_unmute and any(getattr(group, name) for name in MUTE_FIELDS) and sources.covers(group.muted_sources)
+    is_unmute = changes.keys() == {"muted_until"} and not changes["muted_until"]
+    return is_unmute and group.muted_until is not None and sources.covers(group.muted_sources)
 
 
 def count_open(group: FailureGroup) -> int:

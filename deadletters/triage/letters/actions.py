@@ -205,15 +205,6 @@ _TABLE = (
         key="a",
     ),
     Action(
-        name="mute",
-        label=_("Mute"),
-        permission=permissions.TRIAGE,
-        fields=("muted_until", "muted_until_generation"),
-        past_label=_("Muted"),
-        description=_("Pauses automatic recovery, and asks nobody to act, until the mute ends."),
-        icon="mute",
-    ),
-    Action(
         name="note",
         label=_("Add note"),
         permission=permissions.TRIAGE,

@@ -48,10 +48,6 @@ class TriageForm(forms.Form):
         max_length=150,
         widget=forms.TextInput(attrs={"list": "assignees", "autocomplete": "off"}),
     )
-    muted_until = LocalDateTimeField(label=_("Mute until"), required=False)
-    muted_until_generation = LineField(
-        label=_("Mute until build"), help_text=_("The mute ends when this build is deployed."), max_length=200
-    )
 
     def __init__(self, changes: Mapping[str, object], *, instance: Any = None, reason: str = "") -> None:
         super().__init__({**changes, "reason": reason})
@@ -70,13 +66,6 @@ class TriageForm(forms.Form):
         for attribute, value in attributes.items():
             setattr(field, attribute, value)
         return field
-
-    def clean_muted_until(self) -> datetime | None:
-        # Only a new time is checked, so a form that still shows an expired one can be saved.
-        time: datetime | None = self.cleaned_data["muted_until"]
-        if time and time != getattr(self.instance, "muted_until", None) and time <= timezone.now():
-            raise ValidationError(_("Enter a time in the future."), code="past")
-        return time
 
     def get_values(self) -> dict[str, Any]:
         """Return the cleaned changes. Raises `ValidationError`, by field, if one is invalid or is not a field."""
@@ -109,10 +98,18 @@ class GroupTriageForm(TriageForm):
         coerce=int,
         error_messages={"invalid_choice": _("The decision for a group must be none or hold.")},
     )
+    muted_until = LocalDateTimeField(label=_("Mute until"), required=False)
     ticket = LineField(label=_("Ticket"), help_text=_("A URL or an ID."), max_length=500, validators=[validate_link])
     runbook = LineField(
         label=_("Runbook"), help_text=_("A URL or short instructions."), max_length=2_000, validators=[validate_link]
     )
+
+    def clean_muted_until(self) -> datetime | None:
+        # Only a new time is checked, so a form that still shows an expired one can be saved.
+        time: datetime | None = self.cleaned_data["muted_until"]
+        if time and time != getattr(self.instance, "muted_until", None) and time <= timezone.now():
+            raise ValidationError(_("Enter a time in the future."), code="past")
+        return time
 
     def clean(self) -> None:
         state = self.cleaned_data.get("state", self.instance.state)

@@ -24,7 +24,7 @@ from deadletters.models import FailureGroup
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.triage.groups import links
 from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
-from deadletters.triage.groups.queries.mutes import has_mute, may_have_mute
+from deadletters.triage.groups.queries.mutes import has_mute
 from deadletters.triage.groups.queries.next_steps import list_next_steps
 from deadletters.triage.groups.services import ends_own_decision
 from deadletters.triage.letters import services
@@ -147,7 +147,7 @@ def _get_header_context(
     now = timezone.now()
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
-    is_muted = row.is_muted or (may_have_mute(group) and has_mute(group, now))  # Perhaps only for some sources.
+    is_muted = has_mute(group, now)  # Perhaps only for some sources.
     forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),

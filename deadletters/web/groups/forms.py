@@ -24,7 +24,6 @@ from deadletters.triage.letters.forms import GroupTriageForm
 from deadletters.web.common.forms import ActionForm, SeenField, VersionedActionForm
 from queues.masking.text import mask_text
 
-UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None}
 MUTE_DURATIONS = {"1h": timedelta(hours=1), "24h": timedelta(hours=24), "7d": timedelta(days=7)}
 
 EFFECTS = {
@@ -32,7 +31,7 @@ EFFECTS = {
         "Stops automatic recovery of the group’s letters, including new ones, until you release it, but does not "
         "silence its notifications."
     ),
-    "mute": _("Silences the group’s notifications and pauses its automatic recovery until the mute ends."),
+    "mute": _("Silences the group’s notifications for a time. Automatic recovery goes on; to stop it, press Hold."),
     "resolve": _(
         "Marks the error as gone, so that a new failure is a regression. It sends and closes no letter. To send "
         "them, press Recover, or turn on “Retry after a deploy” in their policy."
@@ -45,7 +44,6 @@ _FIELD_LABELS = {
     "is_held": _("Held"),
     "owner": _("Owner"),
     "muted_until": _("Muted until"),
-    "muted_until_generation": _("Muted until build"),
     "fixed_in_generation": _("Resolved in build"),
     "ticket": _("Ticket"),
     "runbook": _("Runbook"),
@@ -134,11 +132,9 @@ class MuteForm(GroupActionForm):
             "24h": _("For 24 hours"),
             "7d": _("For 7 days"),
             "muted_until": _("Until a date"),
-            "muted_until_generation": _("Until a build is deployed"),
         },
     )
     muted_until = GroupTriageForm.copy_field("muted_until", label=_("Date"))
-    muted_until_generation = GroupTriageForm.copy_field("muted_until_generation", label=_("Build"), help_text="")
 
     def clean(self) -> None:
         condition = self.cleaned_data.get("condition")
@@ -148,14 +144,14 @@ class MuteForm(GroupActionForm):
     def get_changes(self) -> Mapping[str, object]:
         condition = self.cleaned_data["condition"]
         if condition in MUTE_DURATIONS:
-            return {**UNMUTED, "muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS[condition]}
-        return {**UNMUTED, condition: self.cleaned_data[condition]}
+            return {"muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS[condition]}
+        return {condition: self.cleaned_data[condition]}
 
 
 class UnmuteForm(GroupActionForm):
     name = "unmute"
     success_message = _("Group unmuted.")
-    values = UNMUTED
+    values = {"muted_until": None}
 
 
 class HoldForm(GroupActionForm):
@@ -278,7 +274,7 @@ class BulkTriageForm(ActionForm):
         """Return the new values of the groups' fields. Not available for "merge"."""
         changes: dict[str, Mapping[str, object]] = {
             "assign": {"owner": user.get_username()},
-            "mute": {**UNMUTED, "muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS["1h"]},
+            "mute": {"muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS["1h"]},
             "hold": HoldForm.values,
             "resolve": {"state": GroupState.RESOLVED.value, "fixed_in_generation": None},
         }

@@ -12,12 +12,10 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.core.validators import EMPTY_VALUES
 from django.urls import reverse
-from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
 from deadletters.base.digests import get_digest
-from deadletters.base.display import dates
 from deadletters.base.fields import ReasonField
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.contents.errors.error_lines import get_error_line
@@ -68,9 +66,6 @@ def describe_state(letter: DeadLetter) -> dict[str, str]:
         _("Destination"): letter.destination,
         _("Requested"): letter.get_operator_disposition_display(),
         _("Owner"): letter.owner,
-        _("Muted until"): letter.muted_until
-        and dates.format_with_utc(letter.muted_until, timezone.get_current_timezone()),
-        _("Muted until build"): letter.muted_until_generation,
     }
     return {str(label): mask_text(str(value or "")) for label, value in values.items()}
 
@@ -158,7 +153,7 @@ class TriageActionForm(LetterActionForm):
 
     @property
     def url(self) -> str:
-        name = self.action.name if self.action.name in ("assign", "mute") else "set_status"
+        name = "assign" if self.action.name == "assign" else "set_status"
         return reverse(f"deadletters:letter_{name}", args=[self.letter.pk])
 
     def clean(self) -> None:

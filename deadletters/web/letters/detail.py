@@ -209,7 +209,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "is_recoverable": is_recoverable(letter),
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "recover_form": RecoverForm(letter),
-        "triage_forms": _get_triage_forms(request, letter, now),
+        "triage_forms": _get_triage_forms(request, letter),
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
         "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
@@ -224,14 +224,12 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     return context
 
 
-def _get_triage_forms(request: HttpRequest, letter: DeadLetter, now: datetime) -> dict[str, TriageActionForm]:
+def _get_triage_forms(request: HttpRequest, letter: DeadLetter) -> dict[str, TriageActionForm]:
     forms = {}
     for action in get_buttons(letter):
         if action.is_permitted(request.user, letter):
             form = forms[action.name] = TriageActionForm(letter, action)
             form.initial["owner"] = letter.owner or request.user.get_username()
-            if letter.muted_until and letter.muted_until <= now:
-                form.initial["muted_until"] = None
     return forms
 
 

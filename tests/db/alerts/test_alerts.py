@@ -31,7 +31,6 @@ from deadletters.models import (
     SourceWorker,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from deadletters.recovery import builds
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.merging import merge_groups
 from deadletters.triage.groups.services import change_group
@@ -39,7 +38,7 @@ from queues.models import OutboxMessage, ServiceInstance
 from tests.support.admin_rows import admin_url
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
 from tests.support.draining import drain
-from tests.support.factories import create_build, create_letter, create_run, create_user
+from tests.support.factories import create_letter, create_run, create_user
 from tests.support.notifications import receive_mail, receive_webhooks
 
 pytestmark = pytest.mark.django_db
@@ -194,54 +193,24 @@ def test_old_letter_rule_does_not_read_every_letter(webhooks, fail, sql):
 def test_old_letter_notifies_unless_it_is_muted(webhooks):
     create_rule(AlertKind.OLD_LETTER, minutes=60)
     create_letter(dead_lettered_at=timezone.now() - timedelta(minutes=30))
-    create_letter(dead_lettered_at=timezone.now() - timedelta(hours=2), muted_until=timezone.now() + timedelta(days=1))
+    create_letter(dead_lettered_at=timezone.now() - timedelta(hours=2))
     rollup.roll_up()
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(days=1))
     check()
     assert webhooks == []
 
-    DeadLetter.objects.update(muted_until=None)
+    FailureGroup.objects.update(muted_until=None)
     check()
     assert len(webhooks) == 1
 
 
-@pytest.mark.parametrize(
-    "mute",
-    [{"muted_until": timezone.now() + timedelta(days=1)}, {"muted_until_generation": "b2"}],
-    ids=["time", "build"],
-)
-def test_muted_group_does_not_notify(webhooks, fail, operator, mute):
+def test_muted_group_does_not_notify(webhooks, fail, operator):
     create_rule(AlertKind.SPIKE, threshold=1)
-    change_group(group_id=fail().pk, user=operator, changes=mute)
+    change_group(group_id=fail().pk, user=operator, changes={"muted_until": timezone.now() + timedelta(days=1)})
 
     check()
 
     assert webhooks == []
-
-
-@pytest.mark.parametrize("model", [FailureGroup, DeadLetter])
-def test_mute_ends_when_its_build_is_deployed(webhooks, model):
-    create_rule(AlertKind.OLD_LETTER, minutes=60)
-    create_letter(dead_lettered_at=timezone.now() - timedelta(hours=2))
-    rollup.roll_up()
-    model.objects.update(muted_until_generation="b2")
-
-    for build, expected in [("b1", 0), ("b2", 1)]:
-        create_build(service="shop", build=build)
-        builds.check()
-        check()
-        assert len(webhooks) == expected
-
-
-def test_end_of_a_group_mute_is_audited_once(fail):
-    group = fail()
-    FailureGroup.objects.update(muted_until_generation="b2")
-    create_build(service="shop", build="b2")
-
-    builds.check()
-    builds.check()
-
-    entry = OperatorAction.objects.get(group_id=group.pk)
-    assert (entry.actor, entry.after) == ("build b2", {"muted_until_generation": None})
 
 
 def test_only_runs_that_stopped_by_themselves_notify(webhooks):

@@ -54,7 +54,6 @@ def test_held_letter_is_announced_with_its_reason(reason):
     ("model", "values"),
     [
         (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
-        (DeadLetter, {"muted_until": TOMORROW}),
         (FailureGroup, {"muted_until": TOMORROW}),
     ],
 )

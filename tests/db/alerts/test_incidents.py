@@ -411,12 +411,11 @@ def test_unconfirmed_letter_that_comes_back_after_the_end_is_named(settings, ope
     assert check_gists() == [(letter.message_type, EARLIER)]
 
 
-@pytest.mark.parametrize("model", [FailureGroup, DeadLetter])
 @pytest.mark.parametrize(("minutes", "event"), [(30, NEW), (300, EARLIER)])
-def test_muted_incident_is_silent_until_its_mute_ends(fail_payment, model, minutes, event):
+def test_muted_incident_is_silent_until_its_mute_ends(fail_payment, minutes, event):
     fail_payment()
     update_groups()
-    model.objects.update(muted_until=timezone.now() + timedelta(minutes=minutes))
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(minutes=minutes))
     pass_time(minutes=minutes - 1)
     assert check() == []
 
@@ -687,11 +686,11 @@ def test_pager_is_paged_only_while_a_person_is_needed(orders, fail_payment, monk
         heal(orders)
         pass_time(hours=2)
         assert take_events() == []  # The incident has ended, but its payment still needs a person.
-        second = fail_payment()
+        fail_payment()
         (next_page,) = take_events()
         apply_event([first], Event.GIVE_UP)
         (resolution,) = take_events()
-        DeadLetter.objects.filter(pk=second).update(muted_until=timezone.now() + timedelta(days=1))
+        FailureGroup.objects.update(muted_until=timezone.now() + timedelta(days=1))
         (next_resolution,) = take_events()
 
     assert page["event_action"] == "trigger"

@@ -138,8 +138,8 @@ def test_triage_sets_and_clears_fields():
     rollup.roll_up()
     group = FailureGroup.objects.get()
 
-    result = run("triage", letter.pk, "--owner=ann", "--mute-until=2030-01-31T12:00", "--comment=night", "--json")
-    assert parse_json_lines(result)[0]["after"] == {"owner": "ann", "muted_until": "2030-01-31T12:00:00+00:00"}
+    result = run("triage", letter.pk, "--owner=ann", "--comment=night", "--json")
+    assert parse_json_lines(result)[0]["after"] == {"owner": "ann"}
     assert run("triage", letter.pk, "--owner=").out.strip() == "owner: ann → -"
     assert parse_json_lines(run("triage", letter.pk, "--owner=", "--json")) == [{"before": {}, "after": {}}]
     args = ["--state=fixed", "--fixed-in-build=b9", "--ticket=OPS-1", "--decision=hold"]
@@ -155,7 +155,7 @@ def test_triage_sets_and_clears_fields():
     [
         (["--owner=x"], "--group"),
         (["ID"], "--owner"),
-        (["ID", "--mute-until=soon"], "--mute-until"),
+        (["--group=ID", "--mute-until=soon"], "--mute-until"),
         (["ID", "--ticket=x"], "Ticket"),
         (["--group=ID", "--decision=retry"], "--decision"),
         (["--group=ID", "--decision=give_up"], "none or hold"),

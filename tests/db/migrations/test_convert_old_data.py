@@ -26,7 +26,8 @@ HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": FUTURE
 
 
 @pytest.fixture(autouse=True)
-def old_column():
+def old_columns():
+    execute("ALTER TABLE deadletters_failure_groups ADD muted_until_generation text")
     execute("ALTER TABLE deadletters_erasures ADD sources text[]")
 
 
@@ -132,7 +133,7 @@ def test_letter_that_may_be_part_of_an_old_group_is_refused_until_it_is_checked(
     migrate()
 
 
-@pytest.mark.parametrize("decision", [HOLD, {"muted_until": FUTURE}, {"muted_until_generation": "build-2"}])
+@pytest.mark.parametrize("decision", [HOLD, {"muted_until": FUTURE}])
 def test_decision_about_an_old_group_without_letters_is_refused(decision):
     group = add_old_group(**decision)
 

@@ -86,12 +86,6 @@ LETTERS = {
     "tried on another build": ({"retried_on_generations": [OLD, "build-0"]}, True),
     "failed on this build": ({"generation": NEW}, False),
     "without any automatic recovery left": ({"recovery_attempts": 99}, True),
-    "muted": ({"muted_until": LATER}, False),
-    "mute expired": ({"muted_until": BEFORE}, True),
-    "muted until another build": ({"muted_until_generation": "build-3"}, False),
-    "muted until this build": ({"muted_until_generation": NEW}, True),
-    "muted until an earlier build": ({"muted_until_generation": OLD}, True),
-    "muted until no build": ({"muted_until_generation": ""}, True),
     "type that the build does not handle": ({"message_type": "shop.Other"}, False),
     "perspective event": ({"source_table": "wh_perspective_events", "perspective_name": "totals"}, True),
     "unknown perspective": ({"source_table": "wh_perspective_events", "perspective_name": "search"}, False),
@@ -132,9 +126,7 @@ GROUPS = {
     "fixed in another build": ({"state": "fixed", "fixed_in_generation": "build-3"}, True, False),
     "regressed after a fix": ({"state": "regressed", "fixed_in_generation": NEW}, True, False),
     "held": ({"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": BEFORE}, False, False),
-    "muted": ({"muted_until": LATER}, False, False),
-    "muted until another build": ({"muted_until_generation": "build-3"}, False, False),
-    "muted until this build": ({"muted_until_generation": NEW}, True, False),
+    "muted": ({"muted_until": LATER}, True, False),
 }
 
 

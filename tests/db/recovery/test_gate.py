@@ -193,17 +193,6 @@ def test_no_canary_is_sent_from_a_held_group(shop, start_waiting):
     assert RecoveryRun.objects.get().state == RunState.FINISHED
 
 
-def test_letter_that_is_muted_after_its_canary_is_not_sent_again(shop, start_waiting, lead):
-    fail_messages([1])
-    start_waiting()
-    change_letter(dead_letter_id=get_letter_id(1), user=lead, changes={"muted_until": timezone.now() + 60 * MINUTE})
-    shop.fix()
-
-    run_schedule(after=5 * MINUTE)
-
-    assert shop.payloads == []
-
-
 def test_patch_is_applied_once_to_a_letter_that_is_sent_twice(shop, lead):
     fail_messages([{"tags": []}])
     run_id = services.prepare(user=lead, scope=ALL_LETTERS)

@@ -19,8 +19,6 @@ from tests.support.sources import PERSPECTIVE, create_driver
 
 pytestmark = pytest.mark.django_db
 
-TOMORROW = timezone.now() + timedelta(days=1)
-
 
 @pytest.fixture(
     params=[Queue(source=INBOX), Queue(source=PERSPECTIVES, perspective=PERSPECTIVE)], ids=["inbox", "perspective"]
@@ -51,11 +49,8 @@ def test_letter_is_recovered_once(source):
         (DeadLetter, {"cause": "terminal"}),
         (DeadLetter, {"recovery_status": RecoveryStatus.HELD}),
         (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
-        (DeadLetter, {"muted_until": TOMORROW}),
         (DeadLetter, {"recovery_attempts": MAX_HANDLER_RECOVERIES}),
         (FailureGroup, {"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": timezone.now()}),
-        (FailureGroup, {"muted_until_generation": "future-build"}),
-        (FailureGroup, {"muted_until": TOMORROW}),
         (ServiceInstance, {"last_heartbeat_at": timezone.now() - timedelta(days=1)}),
         (ServiceInstance, {"metadata": {"types": 7, "perspectives": ["malformed"]}}),
     ],

@@ -1,4 +1,4 @@
-"""Holds, mutes and policies are checked when each letter is sent, in every kind of run."""
+"""Holds and policies are checked when each letter is sent, in every kind of run."""
 
 import threading
 from datetime import timedelta
@@ -12,8 +12,7 @@ from deadletters.base.filters.selection import Letters
 from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RunKind, RunState
-from deadletters.models.groups import UNTIL_UNMUTED
-from deadletters.recovery import dispatcher, services, store
+from deadletters.recovery import dispatcher, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
@@ -30,7 +29,6 @@ from tests.support.waiting import MINUTE, pass_time
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("automatic_default")]
 
 HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
-MUTE = {"muted_until": timezone.now() + timedelta(days=1)}
 KINDS = ("manual", "including held", "patched", "schedule", "build_retry")
 
 
@@ -78,72 +76,65 @@ def finish(run_id):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize(("changes", "reason"), [(HOLD, "held"), (MUTE, "muted")], ids=["hold", "mute"])
-def test_decision_on_the_group_stops_a_run_that_has_started(group, lead, kind, changes, reason):
+def test_hold_of_the_group_stops_a_run_that_has_started(group, lead, kind):
     run_id = start(kind, lead)
     advance()
 
-    change_group(group_id=group.pk, user=lead, changes=changes)
+    change_group(group_id=group.pk, user=lead, changes=HOLD)
 
     assert finish(run_id) == {"recovered": 1, "skipped": 5}
-    assert {code.removeprefix("group_") for code in reason_counts(run_id)} == {reason}
+    assert {code.removeprefix("group_") for code in reason_counts(run_id)} == {"held"}
     assert DeadLetter.objects.filter(edited_version__isnull=False).count() == (kind == "patched")
 
 
-@pytest.mark.parametrize("changes", [{"muted_until_generation": "b9"}, {"muted_until": UNTIL_UNMUTED}])
-def test_mute_until_a_build_or_a_time_stops_a_manual_run_that_starts_later(group, lead, changes):
-    run_id = start("manual", lead, starts_at=timezone.now() + timedelta(hours=1))
-    change_group(group_id=group.pk, user=lead, changes=changes)
-    store.update_run(run_id, starts_at=timezone.now())
-
-    assert finish(run_id) == {"skipped": 6}
-
-
-@pytest.mark.sweep
-@pytest.mark.parametrize("kind", ["including held", "schedule"])
-@pytest.mark.parametrize(("action", "changes"), [("hold", {}), ("mute", MUTE)])
-def test_decision_on_selected_letters_spares_the_others(group, lead, kind, action, changes):
+@pytest.mark.parametrize("kind", KINDS)
+def test_mute_does_not_stop_a_run(group, lead, kind):
     run_id = start(kind, lead)
     advance()
-    ids = DeadLetter.objects.filter(recovered_at=None).values_list("pk", flat=True)[:3]
 
-    bulk_triage(user=lead, ids=ids, action=action, changes=changes, description="a subject")
-
-    assert finish(run_id) == {"recovered": 3, "skipped": 3}
-
-
-@pytest.mark.sweep
-@pytest.mark.parametrize(
-    ("kind", "changes", "state"),
-    [("manual", MUTE, "recovered"), ("manual", HOLD, "skipped"), ("including held", HOLD, "recovered")],
-)
-def test_manual_run_overrides_an_earlier_mute_but_a_hold_only_on_request(group, lead, kind, changes, state):
-    change_group(group_id=group.pk, user=lead, changes=changes)
-
-    assert finish(start(kind, lead)) == {state: 6}
-
-
-@pytest.mark.parametrize("kind", ["manual", "schedule"])
-def test_decision_for_other_sources_or_one_that_has_ended_stops_nothing(group, lead, kind):
-    run_id = start(kind, lead)
-    FailureGroup.objects.update(muted_at=timezone.now(), **MUTE)
-    FailureGroup.objects.update(muted_sources=["wh_outbox"], held_at=timezone.now(), held_sources=["wh_outbox"], **HOLD)
-    advance()
-    FailureGroup.objects.update(muted_sources=None, muted_until=timezone.now())
+    change_group(group_id=group.pk, user=lead, changes={"muted_until": timezone.now() + timedelta(days=1)})
 
     assert finish(run_id) == {"recovered": 6}
 
 
 @pytest.mark.sweep
-@pytest.mark.parametrize("changes", [HOLD, MUTE], ids=["hold", "mute"])
+@pytest.mark.parametrize("kind", ["including held", "schedule"])
+def test_decision_on_selected_letters_spares_the_others(group, lead, kind):
+    run_id = start(kind, lead)
+    advance()
+    ids = DeadLetter.objects.filter(recovered_at=None).values_list("pk", flat=True)[:3]
+
+    bulk_triage(user=lead, ids=ids, action="hold", description="a subject")
+
+    assert finish(run_id) == {"recovered": 3, "skipped": 3}
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize(("kind", "state"), [("manual", "skipped"), ("including held", "recovered")])
+def test_manual_run_overrides_an_earlier_hold_only_on_request(group, lead, kind, state):
+    change_group(group_id=group.pk, user=lead, changes=HOLD)
+
+    assert finish(start(kind, lead)) == {state: 6}
+
+
+@pytest.mark.parametrize("kind", ["manual", "schedule"])
+def test_hold_for_other_sources_stops_nothing(group, lead, kind):
+    run_id = start(kind, lead)
+    FailureGroup.objects.update(held_at=timezone.now(), held_sources=["wh_outbox"], **HOLD)
+    advance()
+
+    assert finish(run_id) == {"recovered": 6}
+
+
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_target", [True, False])
-def test_decision_survives_a_merge(group, shop, lead, changes, is_target):
+def test_decision_survives_a_merge(group, shop, lead, is_target):
     run_id = start("manual", lead)
     shop.fails, shop.error = (lambda payload: True), KeyError
     dead_letter_messages(1)
     refingerprint.update_groups()
     other = FailureGroup.objects.exclude(pk=group.pk).get()
-    change_group(group_id=other.pk, user=lead, changes=changes)
+    change_group(group_id=other.pk, user=lead, changes=HOLD)
 
     target, merged = (group, other) if is_target else (other, group)
     merging.merge_groups(target_id=target.pk, merged_ids=[merged.pk], user=lead)
@@ -171,7 +162,7 @@ def test_held_letters_are_skipped_in_one_step_however_small_the_window(group, le
     assert item_counts(run_id) == {"skipped": 6}
 
 
-def test_mute_waits_for_the_step_that_is_sending_and_takes_its_recovery_back(group, lead):
+def test_hold_waits_for_the_step_that_is_sending_and_takes_its_recovery_back(group, lead):
     run_id = start("schedule", lead)
     has_sent = threading.Event()
 
@@ -181,11 +172,11 @@ def test_mute_waits_for_the_step_that_is_sending_and_takes_its_recovery_back(gro
             has_sent.set()
             wait_for_lock_waiter()
 
-    def mute():
+    def hold():
         assert has_sent.wait(20)
-        change_group(group_id=group.pk, user=lead, changes=MUTE)
+        change_group(group_id=group.pk, user=lead, changes=HOLD)
 
-    run_concurrently(step, mute)
+    run_concurrently(step, hold)
 
     assert not InboxMessage.objects.exists()
     pass_time(MINUTE)

@@ -17,12 +17,9 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
-from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.triage.groups import rollup
-from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS
@@ -137,40 +134,14 @@ def test_retry_now_bypasses_the_policy(operator, fields):
     assert (letter.operator_disposition, letter.recovery_attempts) == (0, fields.get("recovery_attempts", 0))
 
 
-@pytest.mark.parametrize("target", ["letter", "group"])
-def test_muted_letter_is_postponed(target):
-    until = timezone.now() + timedelta(days=3)
-    letter = create_due_letter(muted_until=until if target == "letter" else None)
-    rollup.roll_up()
-    if target == "group":
-        FailureGroup.objects.update(muted_until=until)
-
-    scan()
-
-    assert scheduled_letter_ids() == []
-    assert refreshed(letter).next_recovery_at == until
-
-
-@pytest.mark.parametrize(("field", "value"), [("muted_until", UNTIL_UNMUTED), ("muted_until_generation", "build-9")])
-def test_unmuting_a_group_resumes_recovery_at_once(operator, field, value):
+def test_letter_of_a_muted_group_is_recovered():
     letter = create_due_letter()
     rollup.roll_up()
-    group_id = FailureGroup.objects.get().pk
-    change_group(group_id=group_id, user=operator, changes={field: value})
-    scan()
-    assert scheduled_letter_ids() == []
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(days=3))
 
-    change_group(group_id=group_id, user=operator, changes={field: None})
     scan()
+
     assert scheduled_letter_ids() == [id_set(letter)]
-
-
-def test_no_retry_is_predicted_while_the_group_is_muted_without_an_end():
-    letter = create_due_letter()
-    rollup.roll_up()
-    FailureGroup.objects.update(muted_until=UNTIL_UNMUTED)
-
-    assert get_wait(letter, now=timezone.now()).decision == "muted"
 
 
 def test_letter_inherits_a_group_hold():

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.lifecycle.policies import apply
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryRun, RecoveryStatus
 from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups import rollup
@@ -29,7 +29,7 @@ def test_ineligible_letters_do_not_starve_later_ones():
         create_due_letter(cause="terminal", next_recovery_at=timezone.now() - timedelta(days=1)) for _ in range(200)
     ]
     DeadLetter.objects.filter(pk__in=[entry.pk for entry in ineligible[:100]]).update(
-        cause="attempts_exhausted", muted_until=timezone.now() + timedelta(days=9)
+        cause="attempts_exhausted", recovery_attempts=99
     )
     multiply_letters(ineligible, times=3)
     letter = create_due_letter()
@@ -119,9 +119,8 @@ def test_task_applies_group_holds_before_recovering(operator):
 
 
 def test_far_future_timestamp_does_not_fail_the_scan():
-    from_the_future = create_due_letter(
-        dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), muted_until=datetime(9998, 12, 31, 23, tzinfo=UTC)
-    )
+    from_the_future = create_due_letter(dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC))
+    PolicyUpdateJob.objects.create()  # The scan then computes the first delay again.
     letter = create_due_letter()
 
     assert scan() == 2

@@ -125,23 +125,6 @@ def test_each_source_of_a_group_is_retried_on_its_own_build():
     assert start_retries() == ["billing", "shop"]
 
 
-def test_mute_ends_with_the_build_of_the_letters_source(sql):
-    letter = fail("billing", "1.1")
-    fail("shop", "1.2")
-    group = triage({"muted_until_generation": "1.2"})
-    deploy_project("1.2")
-
-    def get_mutes():
-        builds.check()
-        group.refresh_from_db()
-        (row,) = sql("SELECT restriction FROM deadletters_get_restriction(%s, now())", letter.pk)
-        return group.muted_until_generation, row["restriction"]
-
-    assert get_mutes() == ("1.2", "awaits_build")
-    create_worker("billing", build="1.2")
-    assert get_mutes() == (None, None)
-
-
 def test_only_the_fixed_source_can_regress_on_the_build():
     fail("billing", "1.1")
     triage(FIXED)
@@ -271,32 +254,6 @@ def test_build_of_the_project_waits_for_each_service_that_is_rolling_it_out():
 
     stop_old()
     assert has_deployed("", "1.2")
-
-
-def test_failure_on_a_build_in_its_rollout_ends_no_mute():
-    stop_old = roll_out("billing", "1.1")
-    fail("billing", "1.1")
-    group = triage({"muted_until_generation": "1.2"})
-    roll_out("billing", "1.2")
-    fail("billing", "1.2", failure=OTHER_ERROR)
-    assert FailureGroup.objects.get(pk=group.pk).muted_until_generation == "1.2"
-
-    stop_old()
-    builds.check()
-    assert FailureGroup.objects.get(pk=group.pk).muted_until_generation is None
-
-
-def test_policy_resumes_as_soon_as_the_mute_ends():
-    RecoveryPolicy.objects.create(
-        name="All", source="billing", cause="imported", mode="recover", max_recoveries=3, first_delay_seconds=0
-    )
-    letter = fail("billing", "1.1")
-    triage({"muted_until_generation": "1.2"})
-
-    roll_out("billing", "1.2")
-
-    letter.refresh_from_db()
-    assert letter.next_recovery_at <= timezone.now()
 
 
 def test_upgrade_leaves_only_an_unfinished_rollout_undeployed():

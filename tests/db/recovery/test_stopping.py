@@ -3,7 +3,6 @@
 from datetime import timedelta
 
 import pytest
-from django.utils import timezone
 from django_celery_beat.models import PeriodicTask
 
 from deadletters.contents.payloads.patches import Patch
@@ -11,10 +10,9 @@ from deadletters.lifecycle.policies.apply import enqueue_policy_update, process_
 from deadletters.lifecycle.policies.queries import PolicyScope
 from deadletters.lifecycle.rules import HELD, RECOVERED, RECOVERING
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
-from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryPolicy, RecoveryRun, RunState
+from deadletters.models import DeadLetter, Decision, RecoveryPolicy, RecoveryRun, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters.services import change_letter, recover
 from queues import send
 from queues.workers.schedule import create_database_entries
@@ -25,8 +23,6 @@ from tests.support.scheduling import scan
 from tests.support.waiting import MINUTE, WAITING_PLAN, create_policy, pass_time, run_schedule, settle
 
 pytestmark = pytest.mark.django_db
-
-MUTE = {"muted_until": timezone.now() + timedelta(days=7)}
 
 
 @pytest.fixture(params=["inbox", "remote"])
@@ -78,15 +74,6 @@ def delete_policy(_user):
     enqueue_policy_update(PolicyScope.of(policy))
 
 
-def change_only_group(user, changes):
-    change_group(group_id=FailureGroup.objects.get().pk, user=user, changes=changes)
-
-
-def mute_letters(user):
-    for letter in get_unrecovered():
-        change_letter(dead_letter_id=letter.pk, user=user, changes=MUTE)
-
-
 def set_schedule(*, enabled):
     create_database_entries()
     task = PeriodicTask.objects.get(name=RECOVERY_SCHEDULE.name)
@@ -99,8 +86,6 @@ STOPS = {
     "make it manual": (lambda _: change_policy(mode="manual"), {Decision.MANUAL}),
     "lower its limit": (lambda _: change_policy(max_recoveries=0), {Decision.EXHAUSTED}),
     "raise its delay": (lambda _: change_policy(first_delay_seconds=3600), {Decision.SCHEDULED}),
-    "mute the group": (lambda user: change_only_group(user, MUTE), {Decision.MUTED}),
-    "mute the letters": (mute_letters, {Decision.MUTED}),
     "disable the schedule": (lambda _: set_schedule(enabled=False), {Decision.SCHEDULE_DISABLED}),
     "pause": (lambda user: services.pause(user=user, run_id=RecoveryRun.objects.get().pk), {Decision.RUN_PAUSED}),
     "stop": (lambda user: services.stop(user=user, run_id=RecoveryRun.objects.get().pk), {Decision.HELD}),
@@ -121,7 +106,6 @@ def test_queued_recoveries_are_taken_back_and_do_not_count(work, operator, name)
 
 RESTARTS = {
     "make it manual": lambda _: change_policy(mode="recover"),
-    "mute the group": lambda user: change_only_group(user, {"muted_until": None}),
     "disable the schedule": lambda _: set_schedule(enabled=True),
     "pause": lambda user: services.resume(user=user, run_id=RecoveryRun.objects.get().pk),
 }
@@ -173,7 +157,6 @@ def test_stopping_automation_leaves_the_recovery_of_a_person(shop, operator):
     recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
 
     change_policy(mode="manual")
-    change_only_group(operator, MUTE)
     set_schedule(enabled=False)
 
     assert DeadLetter.objects.get().recovery_status == RECOVERING
@@ -268,8 +251,7 @@ def test_interruption_does_not_use_up_the_day(shop, operator, is_paused):
     assert {letter.recovery_status for letter in DeadLetter.objects.all()} == {RECOVERED}
 
 
-@pytest.mark.parametrize("change", [{"action": "hold"}, {"changes": MUTE}], ids=["hold", "mute"])
-def test_later_letters_of_a_stream_are_taken_back_with_an_earlier_one(shop, operator, change):
+def test_later_letters_of_a_stream_are_taken_back_with_an_earlier_one(shop, operator):
     create_policy(first_delay_seconds=0)
     dead_letter_messages(4, stream="cart")
     shop.fix()
@@ -279,7 +261,7 @@ def test_later_letters_of_a_stream_are_taken_back_with_an_earlier_one(shop, oper
     dispatch_runs(AMPLE_SECONDS)
     second = DeadLetter.objects.filter(recovery_status=RECOVERING).order_by("source_row__position")[0]
 
-    change_letter(dead_letter_id=second.pk, user=operator, **change)
+    change_letter(dead_letter_id=second.pk, user=operator, action="hold")
     drain_inbox()
 
     assert shop.payloads == [0]

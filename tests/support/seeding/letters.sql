@@ -79,7 +79,7 @@ WITH random_values AS MATERIALIZED (
            metadata, envelope_raw, envelope_bytes, failure_reason, error_text, error_line, failure_detail, cause,
            attempts_when_dlq, delays_when_dlq, cycle, occurrence_count, dead_lettered_at, first_dead_lettered_at,
            dead_lettered_by, generation, error_fingerprint, error_fingerprint_version, recovery_status,
-           operator_disposition, operator_actor, operator_notes, owner, muted_until, recovery_attempts,
+           operator_disposition, operator_actor, operator_notes, owner, recovery_attempts,
            recoveries_total, last_recovery_at, next_recovery_at, recovered_at, source_row)
     SELECT w.dead_letter_id, w.source_table, w.source_id, w.stream_id, w.message_type, w.destination,
            w.perspective_name,
@@ -92,7 +92,6 @@ WITH random_values AS MATERIALIZED (
            w.status, w.disposition, CASE WHEN w.disposition > 0 THEN w.actor END,
            CASE WHEN w.disposition = 2 AND mod(w.n, 3) = 0 THEN 'waiting for the supplier' END,
            CASE WHEN mod(w.n, 7) = 0 THEN w.actor END,
-           CASE WHEN w.status = 0 AND mod(w.n, 211) = 0 THEN %(until)s::timestamptz + interval '2 days' END,
            CASE WHEN w.cause IN ('attempts_exhausted', 'imported') THEN least(w.failures - 1, 3) ELSE 0 END,
            w.failures - 1 + CASE WHEN w.status IN (1, 3) THEN 1 ELSE 0 END,
            CASE WHEN w.status IN (1, 3) THEN w.sent_at

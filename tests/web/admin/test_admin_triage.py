@@ -17,15 +17,12 @@ LATER = datetime(2031, 5, 6, 7, 8, 9, tzinfo=UTC)
 TIME = {"muted_until_0": "2031-05-06", "muted_until_1": "07:08:09"}
 LETTER_EDITS = [
     ("owner", {"owner": "ann"}, "ann"),
-    ("muted_until", TIME, LATER),
-    ("muted_until_generation", {"muted_until_generation": "build-9"}, "build-9"),
 ]
 GROUP_EDITS = [
     ("owner", {"owner": "ann"}, "ann"),
     ("state", {"state": "resolved"}, "resolved"),
     ("fixed_in_generation", {"fixed_in_generation": "build-9"}, "build-9"),
     ("muted_until", TIME, LATER),
-    ("muted_until_generation", {"muted_until_generation": "build-9"}, "build-9"),
     ("ticket", {"ticket": "OPS-7"}, "OPS-7"),
     ("runbook", {"runbook": "https://wiki/run"}, "https://wiki/run"),
 ]
@@ -103,11 +100,11 @@ def test_decision_updates_recovery_status(staff_client, letter):
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
-def test_cleared_fields_become_null(staff_client, letter):
-    save(staff_client, letter, get_post_data(staff_client, letter, owner="ann", **TIME))
-    save(staff_client, letter, get_post_data(staff_client, letter, owner="", muted_until_0="", muted_until_1=""))
+def test_cleared_fields_become_null(staff_client, group):
+    save(staff_client, group, get_post_data(staff_client, group, owner="ann", **TIME))
+    save(staff_client, group, get_post_data(staff_client, group, owner="", muted_until_0="", muted_until_1=""))
 
-    after = DeadLetter.objects.get()
+    after = FailureGroup.objects.get()
     assert (after.owner, after.muted_until) == (None, None)
 
 

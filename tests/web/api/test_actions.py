@@ -76,7 +76,7 @@ def test_errors_name_the_fields_of_the_request(api, letter, group):
     cases = [
         ("PATCH", f"letters/{letter.pk}/", {"disposition": "later"}, "disposition"),
         ("PATCH", f"letters/{letter.pk}/", {"verison": 1}, "verison"),
-        ("PATCH", f"letters/{letter.pk}/", {"muted_until": "9999-12-31T23:00Z"}, "muted_until"),
+        ("PATCH", f"groups/{group.pk}/", {"muted_until": "9999-12-31T23:00Z"}, "muted_until"),
         ("PATCH", f"groups/{group.pk}/", {"state": "fixed"}, "fixed_in_build"),
         ("PATCH", f"groups/{group.pk}/", {"muted_until_count": 5}, "muted_until_count"),
         ("POST", "runs/", {}, None),

@@ -131,7 +131,7 @@ def test_fragment_urls_lead_to_a_full_page_without_htmx(page, urls):
 
 
 NEEDED_PERMISSIONS = {
-    **dict.fromkeys(["letter_row_action", "letter_set_status", "letter_assign", "letter_mute"], (permissions.TRIAGE,)),
+    **dict.fromkeys(["letter_row_action", "letter_set_status", "letter_assign"], (permissions.TRIAGE,)),
     "bulk_apply": (permissions.TRIAGE,),
     "run_destination": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
     "run_patch": (permissions.EDIT_PAYLOAD, permissions.RECOVER),

@@ -50,7 +50,6 @@ TEXTS = [
 ]
 JSON_VALUES = [True, None, 1.5, -1, 10**30, 1e308, "", "\ud800", [], [[]], [None], {}, {"a\x00": {"\ud800": 1}}, *TEXTS]
 OPTIONAL_FIELDS = {
-    "letter_mute": ["muted_until", "reason", "zone"],
     "bulk_apply": ["filter"],
     "run_create": ["filter", "reason"],
     "run_start": list(StartForm.base_fields),

@@ -35,9 +35,9 @@ from deadletters.models import (
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
+from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import merging, rollup
-from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services
 from deadletters.triage.queues import pauses
@@ -62,7 +62,7 @@ pytestmark = [pytest.mark.essential, pytest.mark.django_db, pytest.mark.usefixtu
 INBOX, OUTBOX = "wh_inbox", "wh_outbox"
 HOLD, RELEASE = {"operator_disposition": Disposition.HOLD_INDEFINITELY}, {"operator_disposition": Disposition.NONE}
 FIXED = {"state": "fixed", "fixed_in_generation": "build-2"}
-MUTE = {"muted_until_generation": "build-9"}
+MUTE = {"muted_until": timezone.now() + timedelta(days=1)}
 _numbers = count()
 
 
@@ -356,7 +356,7 @@ def test_group_that_spans_other_sources_accepts_only_notes(member):
     create_in_group(OUTBOX)
 
     services.add_note(group_id=mixed.pk, text="ours too", user=member)
-    for changes in (HOLD, FIXED, {"owner": "ines"}, {"state": "resolved"}, {"muted_until_generation": "b9"}):
+    for changes in (HOLD, FIXED, {"owner": "ines"}, {"state": "resolved"}, MUTE):
         with pytest.raises(SourceDenied):
             change_group(group_id=mixed.pk, user=member, changes=changes)
     for target, source in ((own, mixed), (mixed, own)):
@@ -366,12 +366,9 @@ def test_group_that_spans_other_sources_accepts_only_notes(member):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("is_merged", [False, True])
-@pytest.mark.parametrize(
-    ("start", "end"), [(HOLD, RELEASE), ({"muted_until_generation": "build-9"}, {"muted_until_generation": None})]
-)
-def test_hold_or_mute_does_not_cover_sources_that_join_later(member, start, end, is_merged):
+def test_hold_does_not_cover_sources_that_join_later(member, is_merged):
     own = create_in_group(INBOX)
-    change_group(group_id=get_group(own).pk, user=member, changes=start)
+    change_group(group_id=get_group(own).pk, user=member, changes=HOLD)
     if is_merged:
         target = get_group(create_in_group(INBOX, "b" * 16))
         merging.merge_groups(target_id=target.pk, merged_ids=[get_group(own).pk], user=member)
@@ -380,14 +377,14 @@ def test_hold_or_mute_does_not_cover_sources_that_join_later(member, start, end,
 
     assert get_restriction(later)
     assert not get_restriction(other)
-    change_group(group_id=get_group(own).pk, user=member, changes=end)
+    change_group(group_id=get_group(own).pk, user=member, changes=RELEASE)
     assert not get_restriction(later)
 
 
 def test_mute_does_not_silence_alerts_about_sources_that_join_later(member):
     rule = AlertRule(kind="spike", threshold=1)
     group = get_group(create_in_group(INBOX, dead_lettered_at=timezone.now()))
-    change_group(group_id=group.pk, user=member, changes={"muted_until_generation": "build-9"})
+    change_group(group_id=group.pk, user=member, changes=MUTE)
     assert not list(find_spikes(rule, timezone.now()))
 
     create_in_group(OUTBOX, dead_lettered_at=timezone.now())
@@ -426,7 +423,7 @@ def test_repeating_a_decision_extends_it_to_the_users_sources(member, admin_user
 
     assert change_group(group_id=group.pk, user=admin_user, changes=changes)
 
-    assert get_restriction(other)
+    assert get_wait(other, now=timezone.now()).kind == "set_aside"
     assert not select(admin_client.get(group.get_absolute_url()), button)
     assert not change_group(group_id=group.pk, user=admin_user, changes=changes)
 
@@ -482,19 +479,6 @@ def test_task_in_a_file_gets_one_letter_whoever_imports_it(stranger, settings, t
     letter = DeadLetter.objects.get()
     assert letter.occurrence_count == 1
     assert ("side" in letter.origin) is not is_limited_first
-
-
-def test_new_mute_does_not_spread_the_conditions_of_a_narrower_one(member, admin_user):
-    group = get_group(create_in_group(INBOX))
-    change_group(group_id=group.pk, user=member, changes={"muted_until_generation": "build-9"})
-    until = timezone.now() + timedelta(hours=1)
-
-    change_group(group_id=group.pk, user=admin_user, changes={"muted_until": until})
-
-    group.refresh_from_db()
-    for source in (INBOX, OUTBOX):
-        assert group in FailureGroup.objects.filter(IsFullyMuted(timezone.now(), source))
-    assert group not in FailureGroup.objects.filter(IsFullyMuted(until, OUTBOX))
 
 
 def test_resolving_in_a_build_needs_only_the_triage_permission(stranger):

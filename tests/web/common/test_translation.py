@@ -125,7 +125,6 @@ def create_varied_letters():
             message_type="δ" * (n + 1),
             subjects=[("order", "42")],
             dead_lettered_at=from_now(seconds=-(7**n)),
-            muted_until=from_now(days=n - 4),
         )
         for n, (cause, status, source, disposition) in enumerate(kinds)
     ]
@@ -140,7 +139,7 @@ def create_varied_pages():
     """Create letters, groups, runs and messages in every state, and yield their URLs."""
     letters = create_varied_letters()
     yield from (get_url("letter_detail", letter) for letter in letters)
-    mute = {"muted_until_generation": "build-9"}
+    mute = {"muted_until": from_now(days=1)}
     for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
         FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **mute)
         yield get_url("group_detail", group)

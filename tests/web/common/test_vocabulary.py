@@ -142,7 +142,7 @@ PAGES = {
     ],
     "letter": lambda client, letters: [client.get(letter.get_absolute_url()) for letter in letters],
     "bulk confirmation": lambda client, letters: [
-        request_confirmation(client, action, scope="everything") for action in ("hold", "give_up", "mute")
+        request_confirmation(client, action, scope="everything") for action in ("hold", "give_up")
     ],
     "group list": lambda client, letters: [client.get(get_url("group_list"))],
     "group": lambda client, letters: [client.get(group.get_absolute_url()) for group in FailureGroup.objects.all()],

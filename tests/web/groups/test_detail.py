@@ -41,7 +41,7 @@ def test_hostile_text_is_escaped_and_masked(page):
     text = "<script>alert(1)</script> password=hunter2"
     create_letter(error=f"shop.Error: {text}", message_type=text, generation=text, subjects=[("order", text)])
     refingerprint.update_groups()
-    FailureGroup.objects.update(owner=text, ticket=text, runbook=text, muted_until_generation=text)
+    FailureGroup.objects.update(owner=text, ticket=text, runbook=text)
 
     for url in ("/groups/", FailureGroup.objects.get().get_absolute_url()):
         response = page.get(url)
@@ -152,11 +152,6 @@ def test_unknown_group_is_not_found(page):
         ("assign", {"owner": ""}, {"owner": None}),
         (
             "mute",
-            {"condition": "muted_until_generation", "muted_until_generation": "b2", "muted_until": "2999-01-01T00:00"},
-            {"muted_until_generation": "b2", "muted_until": None},
-        ),
-        (
-            "mute",
             {"condition": "muted_until", "muted_until": "2999-01-01T12:00", "zone": "Asia/Kolkata"},
             {"muted_until": datetime(2999, 1, 1, 6, 30, tzinfo=UTC)},
         ),
@@ -206,7 +201,7 @@ def test_action_without_effect_is_not_reported_as_a_success(page):
         ("assign", "owner", "x" * 151),
         ("mute", "muted_until", "2001-01-01T12:00"),
         ("mute", "muted_until", "soon"),
-        ("mute", "muted_until_generation", ""),
+        ("mute", "muted_until", ""),
         ("links", "runbook", "javascript:alert(1)"),
     ],
 )

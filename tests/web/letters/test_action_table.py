@@ -28,16 +28,15 @@ from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 
-LETTER_FIELDS = {"owner": "ann", "muted_until_generation": "build-9"}
+LETTER_FIELDS = {"owner": "ann"}
 """The letter's values before the action. An action that clears a field needs a value here."""
 INPUT = {
     "assign": {"owner": "vera"},
-    "mute": {"muted_until_generation": "build-10"},
     "note": {"text": "Called the bank"},
     "reopen_recovered": {"reason": "because"},
     "reveal": {"field": "bytes"},
 }
-API_NAMES = {"muted_until_generation": "muted_until_build", "reason": "comment"}
+API_NAMES = {"reason": "comment"}
 COMMANDS = {
     "note": ["note", "--text=Called the bank"],
     "edit": ["edit", "--restore=1", "--comment=because"],

@@ -1,6 +1,5 @@
 """Actions on a letter's page, with and without htmx."""
 
-from datetime import UTC, datetime
 from uuid import uuid4
 
 import pytest
@@ -143,7 +142,7 @@ def test_recovered_letter_offers_and_accepts_no_status_change(page):
     response = submit(page, "letter_set_status", letter, decision="give_up")
 
     assert response.status_code == 422
-    assert not select(response, "[name=decision]:not([value=assign], [value=mute])")
+    assert not select(response, "[name=decision]:not([value=assign])")
     assert not OperatorAction.objects.exists()
 
 
@@ -178,37 +177,6 @@ def test_empty_owner_unassigns(page):
     assert DeadLetter.objects.get().owner is None
 
 
-def test_mute_time_is_entered_and_shown_in_the_viewers_time_zone(page):
-    letter = create_letter()
-    page.cookies["deadletters_zone"] = "Asia/Tokyo"
-
-    response = submit(page, "letter_mute", letter, headers=HTMX, muted_until="2099-01-31T12:00")
-
-    assert DeadLetter.objects.get().muted_until == datetime(2099, 1, 31, 3, tzinfo=UTC)
-    assert get_form_data(response, "form:has([name=muted_until])")["muted_until"] == ["2099-01-31T12:00"]
-    assert "2099-01-31 12:00" in get_text(response, "[data-muted]")
-
-
-def test_unmute_clears_both_conditions(page):
-    letter = create_letter(muted_until=datetime(2099, 1, 1, tzinfo=UTC), muted_until_generation="build-9")
-
-    page.post(get_url("letter_mute", letter), get_form_data(page.get(letter.get_absolute_url()), "[data-unmute]"))
-
-    assert DeadLetter.objects.values_list("muted_until", "muted_until_generation").get() == (None, None)
-
-
-@pytest.mark.sweep
-@with_and_without_htmx
-@pytest.mark.parametrize("until", ["", "soon", "2020-01-01T00:00"])
-def test_invalid_mute_keeps_the_input(page, headers, until):
-    response = submit(page, "letter_mute", create_letter(), headers=headers, muted_until=until, reason="known bug")
-
-    assert response.status_code == 422
-    assert get_invalid_fields(response) == {"muted_until"}
-    assert get_form_data(response, "details[open] form")["reason"] == ["known bug"]
-    assert not OperatorAction.objects.exists()
-
-
 def test_note_is_stored_audited_and_shown(page):
     response = page.post(get_url("letter_add_note", create_letter()), {"text": " first\r\nsecond "}, headers=HTMX)
 
@@ -235,9 +203,7 @@ def test_nul_in_a_note_is_escaped(page):
     assert Note.objects.get().text == "a\\x00b"
 
 
-@pytest.mark.parametrize(
-    "name", ["letter_recover", "letter_set_status", "letter_assign", "letter_mute", "letter_add_note"]
-)
+@pytest.mark.parametrize("name", ["letter_recover", "letter_set_status", "letter_assign", "letter_add_note"])
 def test_action_on_an_unknown_letter_is_404(page, name):
     assert page.post(get_url(name, uuid4()), {"text": "x"}).status_code == 404
     assert not OperatorAction.objects.exists()

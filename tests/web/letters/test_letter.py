@@ -180,7 +180,6 @@ def test_envelope_without_event_data_is_shown_whole(page):
     ("fields", "state"),
     [
         ({"next_recovery_at": NOON}, "due"),
-        ({"next_recovery_at": NOON, "muted_until_generation": "build-9"}, "awaits_build"),
         ({"next_recovery_at": NOON, "recovery_attempts": 1}, "exhausted"),
         ({"status": RecoveryStatus.HELD, "hold_reason": "exhausted"}, "exhausted"),
         ({"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held"),
@@ -207,10 +206,9 @@ def test_wait_leads_to_the_policy(page):
     assert not select(open_letter(page, requested), "[data-policy]")
 
 
-@pytest.mark.parametrize("field", ["next_recovery_at", "muted_until"])
-def test_scheduled_retry_shows_its_time(page, field):
+def test_scheduled_retry_shows_its_time(page):
     due_at = timezone.now() + timedelta(hours=3)
-    letter = create_grouped_letter(**{"next_recovery_at": NOON, field: due_at})
+    letter = create_grouped_letter(next_recovery_at=due_at)
 
     assert select_one(open_letter(page, letter), "[data-wait] time")["datetime"] == due_at.isoformat()
 

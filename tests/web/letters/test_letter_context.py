@@ -216,14 +216,12 @@ def test_invalid_parameter_is_400(page, params):
 
 
 @pytest.mark.sweep
-@pytest.mark.parametrize(
-    "name", ["letter_recover", "letter_set_status", "letter_assign", "letter_mute", "letter_add_note"]
-)
+@pytest.mark.parametrize("name", ["letter_recover", "letter_set_status", "letter_assign", "letter_add_note"])
 def test_action_keeps_the_list_position(page, name):
     letter = create_letter()
     response = open_letter(page, letter, **{"in": "type=shop.PlaceOrder"})
     form = select(response, f"form[action^='{get_url(name, letter)}']")[0]
-    data = {**get_form_data(str(form), "form"), "decision": "hold", "text": "x", "muted_until_generation": "build-9"}
+    data = {**get_form_data(str(form), "form"), "decision": "hold", "text": "x"}
 
     assert page.post(form["action"], data).url == f"{letter.get_absolute_url()}?in=type%3Dshop.PlaceOrder"
 

@@ -25,7 +25,6 @@ STATE_ACTIONS = {
 ACTIONS = {
     **STATE_ACTIONS,
     "assign": ("letter_assign", (), {"owner": "vera"}),
-    "mute": ("letter_mute", (), {"muted_until_generation": "build-9"}),
 }
 
 
@@ -106,11 +105,10 @@ def test_started_recovery_is_a_conflict(submit_stale, letter, operator, action):
     assert submit_stale(action) == ["Open → Recovering", "olga"]
 
 
-@pytest.mark.parametrize(("action", "field"), [("assign", "owner"), ("mute", "muted_until_generation")])
-def test_concurrent_change_of_the_same_field_is_a_conflict(submit_stale, letter, operator, action, field):
-    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={field: "theirs"})
+def test_concurrent_change_of_the_same_field_is_a_conflict(submit_stale, letter, operator):
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "theirs"})
 
-    assert submit_stale(action) == ["– → theirs", "olga"]
+    assert submit_stale("assign") == ["– → theirs", "olga"]
 
 
 @pytest.mark.parametrize("action", STATE_ACTIONS)

@@ -20,7 +20,7 @@ def test_letter_shows_the_kind_of_its_wait_and_quotes_its_warning(page):
     assert "“There is a <b>copy</b>.”" in get_text(response, "[data-sentence]")
 
 
-@pytest.mark.parametrize("name", ["hold", "mute", "give_up"])
+@pytest.mark.parametrize("name", ["hold", "give_up"])
 def test_letter_says_the_effect_of_an_action(page, name):
     effects = select(page.get(create_letter().get_absolute_url()), "#state .effect")
 

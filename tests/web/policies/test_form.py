@@ -5,7 +5,6 @@ from uuid import uuid4
 
 import pytest
 from django.contrib.auth.models import Permission
-from django.utils import timezone
 
 from deadletters.audit.descriptions import describe
 from deadletters.common.failures.warnings import CAUGHT_WARNING
@@ -314,7 +313,7 @@ def test_preview_does_not_confirm_a_guess_at_a_masked_type(page_editor, worker):
 def test_preview_counts_only_the_letters_that_would_be_sent(page_editor, worker, letter):
     worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
     worker.fail(id="terminal", source_reason="terminal")
-    DeadLetter.objects.filter(pk=worker.fail(id="muted").pk).update(muted_until=timezone.now() + timedelta(days=9))
+    DeadLetter.objects.filter(pk=worker.fail(id="unrouted").pk).update(destination=None)
     DeadLetter.objects.filter(pk=worker.fail(id="exhausted").pk).update(recovery_attempts=10)
 
     response = page_editor.post()

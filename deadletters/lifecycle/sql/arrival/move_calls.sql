@@ -132,7 +132,7 @@ BEGIN
     END IF;
 END $$;
 
--- Completes letters that have just been created or reopened: applies holds, mutes and policies, saves the occurrences
+-- Completes letters that have just been created or reopened: applies holds and policies, saves the occurrences
 -- and subjects, ends the recoveries that failed, and queues the hooks. Every way of dead-lettering calls this function.
 --
 -- p_failures: array of objects, one per letter, with these keys. Only the first two are required.

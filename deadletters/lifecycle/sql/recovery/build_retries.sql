@@ -22,7 +22,7 @@ END $$;
 
 -- Returns the letters that are eligible for a retry on a build. A build retry does not count against the policy.
 --
---   * The letter is open or held by its policy. No operator has held or muted it or its group.
+--   * The letter is open or held by its policy. No operator has held it or its group.
 --   * It has no warnings, and each of its linked tasks has an automatic policy.
 --   * The letter has been neither retried nor dead-lettered on this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose

@@ -52,7 +52,7 @@ CREATE FUNCTION deadletters_recovered_by(p_letter uuid) RETURNS jsonb LANGUAGE s
      ORDER BY o.number DESC LIMIT 1
 $$;
 
--- Keeps the groups of these items from being held or muted until the transaction ends. Returns false, without waiting,
+-- Keeps the groups of these items from being held until the transaction ends. Returns false, without waiting,
 -- if another transaction is doing that. KEY SHARE conflicts only with FOR UPDATE, so the groups' counts can still change.
 CREATE FUNCTION deadletters_lock_item_groups(p_items uuid[]) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE

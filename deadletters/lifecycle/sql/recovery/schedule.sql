@@ -1,7 +1,6 @@
 -- Select letters for automatic recovery.
 
 -- Locks and returns up to p_limit open letters that are due for a check, most overdue first. Skips locked letters.
--- Muted letters are included: the scheduler postpones them, so that later scans need not read them again.
 CREATE FUNCTION deadletters_due_letters(
     p_limit integer, p_now timestamptz DEFAULT clock_timestamp(), p_requested_only boolean DEFAULT false
 ) RETURNS SETOF uuid LANGUAGE sql AS $$

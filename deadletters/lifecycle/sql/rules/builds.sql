@@ -52,9 +52,9 @@ LANGUAGE sql STABLE AS $$
                 OR b.source = '' AND NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)))
 $$;
 
--- A group waits for a build by name only. Returns true if that name can mean a build of p_source.
+-- A group is resolved in a build by name only. Returns true if that name can mean a build of p_source.
 --
--- It cannot if only other sources have failed on a build before it, because the fix or mute is then about them. In a
+-- It cannot if only other sources have failed on a build before it, because the fix is then about them. In a
 -- group with too many letters to tell, returns true. Takes no locks.
 CREATE FUNCTION deadletters_build_concerns_source(p_group uuid, p_build text, p_source text) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
@@ -79,16 +79,3 @@ BEGIN
                OR bool_or(b.source_table = p_source OR b.is_native AND deadletters_follows_project(p_source)) IS NOT FALSE
           FROM builds b WHERE NOT deadletters_includes_fix(b.source_table, b.build, p_build));
 END $$;
-
--- Returns true if a build that a group waits for has been deployed by one of the group's sources.
---
--- p_sources: only these sources count, unless it is NULL. Takes no locks.
-CREATE FUNCTION deadletters_has_reached_group(p_group uuid, p_build text, p_sources text[]) RETURNS boolean
-LANGUAGE sql STABLE AS $$
-    SELECT coalesce(bool_or(CASE WHEN deadletters_has_deployed(s.name, p_build)
-                                 THEN deadletters_build_concerns_source(p_group, p_build, s.name) ELSE false END),
-                    deadletters_has_deployed('', p_build))
-      FROM (SELECT DISTINCT c.source_table AS name
-              FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)
-             WHERE f.group_id = p_group AND (c.source_table = ANY (p_sources)) IS NOT FALSE) s
-$$;

@@ -180,7 +180,7 @@ BEGIN
             WHEN l.max_recoveries IS NULL THEN 'manual'
             WHEN l.restriction <> 'awaits_group' THEN l.restriction
             WHEN v_due_at IS NULL AND sends_left > 0 THEN 'awaits_handler'
-            WHEN l.awaits_group THEN 'awaits_group'  -- The letter's final group may be held or muted.
+            WHEN l.awaits_group THEN 'awaits_group'  -- The letter's final group may be held.
             WHEN sends_left = 0 OR v_is_out_of_time THEN 'exhausted'
             WHEN v_gate.is_paused THEN 'run_paused'
             WHEN v_due_at <= p_now AND l.group_id IS NULL AND p_policies IS NULL THEN 'awaits_group'
@@ -206,7 +206,7 @@ BEGIN
             ELSE {{RecoveryStatus.PENDING}} END;
         hold_reason := coalesce(hold_reason, l.stored_hold_reason);
         -- The day starts again once a person has stopped automation.
-        due_since := CASE WHEN (decision IN ('manual', 'muted', 'awaits_build', 'held', 'group_held', 'given_up',
+        due_since := CASE WHEN (decision IN ('manual', 'held', 'group_held', 'given_up',
                                              'linked_task', 'has_warnings')) IS NOT TRUE THEN l.due_since END;
         next_recovery_at := CASE
             WHEN recovery_status <> {{RecoveryStatus.PENDING}} THEN NULL
@@ -215,15 +215,13 @@ BEGIN
             WHEN v_due_at IS NULL AND l.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
             -- Nothing announces the end of these two waits, so the scheduler checks again.
             WHEN v_run.run_id IS NOT NULL THEN greatest(CASE WHEN sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
-            WHEN decision = 'awaits_build' THEN greatest(v_due_at, l.muted_until, p_now + interval '1 hour')
-            WHEN decision = 'muted' THEN greatest(v_due_at, l.muted_until)
             WHEN run_id IS NOT NULL AND v_gate.has_letter AND v_due_at <= p_now THEN coalesce(l.day_ends_at, v_due_at)
             WHEN decision IN ('scheduled', 'due', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at
             END;
 
         -- 4. The end of the wait.
         waits_until := CASE
-            WHEN decision IN ('scheduled', 'muted') THEN next_recovery_at
+            WHEN decision = 'scheduled' THEN next_recovery_at
             WHEN decision = 'due' AND v_gate.next_canary_at > p_now THEN v_gate.next_canary_at
             WHEN decision = 'in_run' THEN v_run.sends_at END;
         IF decision = 'in_flight' THEN
@@ -244,8 +242,8 @@ BEGIN
                               l.next_recovery_at, l.due_since);
 
         -- 5. Whether the scheduler will act at all, and who ends the wait.
-        IF NOT p_is_enabled AND coalesce(v_run.kind, 'build_retry') = 'build_retry' AND NOT l.is_muted AND decision IN (
-           'scheduled', 'due', 'stream_blocked', 'duplicate', 'in_run', 'awaits_build', 'awaits_handler') THEN
+        IF NOT p_is_enabled AND coalesce(v_run.kind, 'build_retry') = 'build_retry' AND decision IN (
+           'scheduled', 'due', 'stream_blocked', 'duplicate', 'in_run', 'awaits_handler') THEN
             decision := 'schedule_disabled';
             waits_until := NULL;
         ELSIF decision IN ('scheduled', 'due') AND l.next_recovery_at IS NULL AND NOT p_reschedule AND NOT v_is_policy_pending THEN
@@ -253,7 +251,7 @@ BEGIN
             waits_until := NULL;
         END IF;
         kind := CASE
-            WHEN l.is_muted AND (decision = 'awaits_build' OR {{decision_kinds}} ->> decision = 'needs_person') THEN 'set_aside'
+            WHEN l.is_muted AND ({{decision_kinds}} ->> decision = 'needs_person') THEN 'set_aside'
             WHEN decision = 'in_flight' AND next_recovery_at IS NOT NULL AND p_is_enabled THEN 'automatic'
             WHEN decision = 'run_paused' AND v_run.has_paused_itself THEN 'needs_person'
             ELSE {{decision_kinds}} ->> decision END;

@@ -22,31 +22,21 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
 $$;
 
 -- A hold rejects a manual recovery unless p_include_held. A decision that the user has not seen always rejects
--- it: a change to the letter, and a hold or mute of its group since p_confirmed_at.
+-- it: a change to the letter, and a hold of its group since p_confirmed_at.
 --
 -- p_confirmed_at: NULL for the recovery of a single letter, which alone can override a warning of the class 'wait'.
 CREATE FUNCTION deadletters_get_manual_rejection(
-    p_letter uuid, p_source text, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
+    p_letter uuid, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
     p_may_have_warnings boolean, p_confirmed_at timestamptz, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
-    WITH group_decisions AS (
-        SELECT r.restriction = 'group_held' AS is_held, g.held_at > p_confirmed_at AS is_new_hold, mute.is_new AS is_new_mute
-          FROM deadletters_failure_groups g
-         CROSS JOIN LATERAL (
-               SELECT g.muted_at > p_confirmed_at
-                      AND deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
-                                               ARRAY[p_source], p_now) AS is_new) mute
-         -- OFFSET 0 keeps the condition here, where it saves the call for most groups.
-         CROSS JOIN LATERAL (
-               SELECT * FROM deadletters_get_restriction(p_letter, p_now)
-                WHERE g.held_at IS NOT NULL OR mute.is_new OFFSET 0) r
-         WHERE g.group_id = p_group AND r.restriction IS NOT NULL
-    )
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
-           WHEN EXISTS (SELECT FROM group_decisions WHERE is_held AND (is_new_hold OR NOT p_include_held)) THEN 'held'
+           -- The conditions on the group save the call for most letters.
+           WHEN (SELECT (SELECT r.holding_group FROM deadletters_get_restriction(p_letter, p_now) r)
+                   FROM deadletters_failure_groups g
+                  WHERE g.group_id = p_group AND g.held_at IS NOT NULL
+                    AND (g.held_at > p_confirmed_at OR NOT p_include_held)) IS NOT NULL THEN 'held'
            WHEN p_has_changed THEN 'changed'
-           WHEN EXISTS (SELECT FROM group_decisions WHERE is_new_mute) THEN 'muted'
            WHEN p_may_have_warnings AND p_confirmed_at IS NOT NULL
                THEN nullif(deadletters_get_warning_restriction(p_letter, p_now), 'has_warnings')
            END
@@ -61,7 +51,7 @@ CREATE FUNCTION deadletters_get_rejection(
     p_kind text, p_run uuid, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     WITH letter AS (
-        SELECT l.source_table AS source, l.recovery_status AS status,
+        SELECT l.recovery_status AS status,
                l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
                OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held, deadletters_may_have_warnings(l) AS may_have_warnings,
                l.cycle <> coalesce(p_cycle, l.cycle) OR l.row_version <> coalesce(p_row_version, l.row_version) AS has_changed,
@@ -75,7 +65,7 @@ CREATE FUNCTION deadletters_get_rejection(
            WHEN status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
            WHEN status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
            WHEN p_kind = 'manual' THEN (SELECT * FROM deadletters_get_manual_rejection(
-                p_letter, source, group_id, is_held, has_changed, coalesce(p_include_held, false),
+                p_letter, group_id, is_held, has_changed, coalesce(p_include_held, false),
                 may_have_warnings, p_confirmed_at, p_now))
            -- A run closes the items that it has skipped as duplicates, so it must not get another run's answer.
            ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END

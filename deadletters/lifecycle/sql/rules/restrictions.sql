@@ -2,18 +2,11 @@
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
--- Returns whether a group's mute applies at p_now to each of p_sources. The first three arguments are the group's
--- muted_until, muted_until_generation and muted_sources. recovery/builds.py ends a mute whose build is deployed.
-CREATE FUNCTION deadletters_is_muted(
-    p_until timestamptz, p_until_build text, p_muted_sources text[], p_sources text[], p_now timestamptz
-) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-    SELECT (p_until > p_now OR p_until_build <> '') IS TRUE AND (p_muted_sources IS NULL OR p_sources <@ p_muted_sources)
-$$;
-
--- Returns whether a letter has a mute of its own. The first two arguments are its muted_until and muted_until_generation.
-CREATE FUNCTION deadletters_has_own_mute(p_until timestamptz, p_until_build text, p_source text, p_now timestamptz)
-RETURNS boolean LANGUAGE sql STABLE AS $$
-    SELECT (p_until > p_now OR CASE WHEN p_until_build <> '' THEN NOT deadletters_has_deployed(p_source, p_until_build) END) IS TRUE
+-- Returns whether a group's mute applies at p_now to each of p_sources. The first two arguments are the group's
+-- muted_until and muted_sources. A mute does not affect recovery.
+CREATE FUNCTION deadletters_is_muted(p_until timestamptz, p_muted_sources text[], p_sources text[], p_now timestamptz)
+RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (p_until > p_now) IS TRUE AND (p_muted_sources IS NULL OR p_sources <@ p_muted_sources)
 $$;
 
 -- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
@@ -24,12 +17,9 @@ $$;
 -- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
--- muted_until: the end of the letter's mute or its group's, whichever is later.
 CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
-RETURNS TABLE (
-    restriction text, hold_reason text, own_disposition integer, group_id uuid, holding_group uuid, is_muted boolean,
-    muted_until timestamptz
-) LANGUAGE sql STABLE AS $$
+RETURNS TABLE (restriction text, hold_reason text, own_disposition integer, group_id uuid, holding_group uuid, is_muted boolean)
+LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
            WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
@@ -39,24 +29,16 @@ RETURNS TABLE (
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
-           WHEN coalesce(l.muted_until_generation, g.muted_until_generation) IS NOT NULL AND EXISTS (
-                SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation)) AS a(build)
-                 WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
-               THEN 'awaits_build'
-           WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
-           -- A new fingerprint may yet inherit a hold, or the triage of an upgraded group. See triage/groups/refingerprint.py.
+           -- A new fingerprint may yet inherit a hold. See triage/groups/refingerprint.py.
            WHEN l.error_fingerprint_version > 2
-                AND (EXISTS (SELECT FROM deadletters_failure_groups h
-                              WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
-                     OR EXISTS (SELECT FROM deadletters_failure_groups u WHERE u.upgraded_at IS NOT NULL))
+                AND EXISTS (SELECT FROM deadletters_failure_groups h WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
                 AND (SELECT f.site FROM deadletters_group_fingerprints f
                       WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL
                THEN 'awaits_group'
            ELSE hold.reason
            END,
            hold.reason, own.disposition, g.group_id, holder.group_id,
-           g.is_muted IS TRUE OR deadletters_has_own_mute(l.muted_until, l.muted_until_generation, l.source_table, p_now),
-           greatest(l.muted_until, g.muted_until)
+           deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[l.source_table], p_now)
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
            SELECT CASE WHEN l.recovery_status <> {{RecoveryStatus.HELD}} THEN NULL
@@ -69,16 +51,10 @@ RETURNS TABLE (
                             l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
                   END AS restriction) warned
       LEFT JOIN LATERAL (
-           SELECT g.group_id, covers.mute AS is_muted,
-                  CASE WHEN covers.hold THEN g.held_at END AS held_at,
-                  CASE WHEN covers.mute THEN g.muted_until END AS muted_until,
-                  CASE WHEN covers.mute THEN g.muted_until_generation END AS muted_until_generation
+           -- The hold of a user with limited permissions covers only the letters of their sources.
+           SELECT g.group_id, g.muted_until, g.muted_sources,
+                  CASE WHEN (l.source_table = ANY (g.held_sources)) IS NOT FALSE THEN g.held_at END AS held_at
              FROM deadletters_failure_groups g
-            -- The decision of a user with limited permissions covers only the letters of their sources.
-            CROSS JOIN LATERAL (
-                  SELECT (l.source_table = ANY (g.held_sources)) IS NOT FALSE AS hold,
-                         deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
-                                              ARRAY[l.source_table], p_now) AS mute) covers
             WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
                                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
             LIMIT 1) g ON true

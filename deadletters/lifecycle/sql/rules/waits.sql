@@ -20,7 +20,7 @@ BEGIN
         SELECT error_fingerprint AS fingerprint, error_fingerprint_version AS version, {{wait_key}} AS key, source_table AS source,
                recovery_status = {{RecoveryStatus.RECOVERING}} OR next_recovery_at IS NOT NULL AS is_scheduled,
                operator_disposition = {{Disposition.HOLD_INDEFINITELY}} AS is_held,
-               num_nonnulls(muted_until, muted_until_generation) > 0 AS has_mute
+               false AS has_mute
           FROM wh_dead_letters
          WHERE message_type >= ''
            AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})

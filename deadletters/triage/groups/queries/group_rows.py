@@ -12,7 +12,7 @@ from deadletters.base.display import visits
 from deadletters.base.display.sections import load_section
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from deadletters.triage.groups.queries import counts, group_types, sources
-from deadletters.triage.groups.queries.mutes import IsFullyMuted, may_have_mute
+from deadletters.triage.groups.queries.mutes import IsFullyMuted, has_mute
 from deadletters.triage.groups.queries.next_steps import get_main_waits
 from deadletters.triage.groups.queries.waits import GroupWait
 from queues.db import fetch_all
@@ -142,7 +142,7 @@ def build_rows(
         seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
         unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
     active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
-    candidates = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if may_have_mute(group)])
+    candidates = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if has_mute(group, now)])
     muted_ids = set(candidates.filter(IsFullyMuted(now, source)).values_list("pk", flat=True))
 
     rows = []

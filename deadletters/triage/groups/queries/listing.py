@@ -15,7 +15,6 @@ from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, Recov
 from deadletters.models.letters import TYPE_PREFIX
 from deadletters.triage.groups.queries import group_types, lookup
 from deadletters.triage.groups.queries.group_rows import GroupRow, build_rows
-from deadletters.triage.groups.queries.mutes import HasMute
 from deadletters.triage.groups.queries.sources import SOURCE_GROUPS
 from deadletters.triage.letters import search
 from queues.db import fetch_all
@@ -218,7 +217,7 @@ def get_suggestions() -> Mapping[str, Sequence[str]]:
 def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
     groups = FailureGroup.objects.all()
     if filters.state == "muted":
-        groups = groups.filter(HasMute(now))
+        groups = groups.filter(muted_until__gt=now)
     elif filters.state:
         groups = groups.filter(state=filters.state)
     if filters.owner:

@@ -1,4 +1,4 @@
-"""Select muted groups. The rule is `deadletters_is_muted` in `restrictions.sql`, which recovery also follows."""
+"""Select muted groups. The rule is `deadletters_is_muted` in `restrictions.sql`."""
 
 from datetime import datetime
 
@@ -12,28 +12,17 @@ _SOURCES = """ARRAY(
      WHERE f.group_id = %(expressions)s AND c.n > 0)"""
 
 
-class HasMute(Func):
-    """True for a group that has a mute at `now`. If `sources` are given, the mute must cover all of them."""
+class IsFullyMuted(Func):
+    """True for a group whose mute covers `source` at `now`, or by default the sources of all its counted letters."""
 
     function = "deadletters_is_muted"
     output_field = BooleanField()
 
-    def __init__(self, now: datetime, sources: Value | Func | None = None) -> None:
-        super().__init__("muted_until", "muted_until_generation", "muted_sources", sources or Value([]), Value(now))
-
-
-class IsFullyMuted(HasMute):
-    """True for a group whose mute covers `source`, or by default the sources of all its counted letters."""
-
     def __init__(self, now: datetime, source: str | None = None) -> None:
-        super().__init__(now, Value([source]) if source else Func("pk", template=_SOURCES))
-
-
-def may_have_mute(group: FailureGroup) -> bool:
-    """Return False if a loaded group has neither a time nor a build for a mute, which saves a query."""
-    return bool(group.muted_until or group.muted_until_generation)
+        sources = Value([source]) if source else Func("pk", template=_SOURCES)
+        super().__init__("muted_until", "muted_sources", sources, Value(now))
 
 
 def has_mute(group: FailureGroup, now: datetime) -> bool:
-    """Return True if a group, as it is stored, is muted for any source."""
-    return FailureGroup.objects.filter(HasMute(now), pk=group.pk).exists()
+    """Return True if a group is muted for any source."""
+    return group.muted_until is not None and group.muted_until > now

@@ -41,18 +41,11 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
     (Decision.STREAM_BLOCKED, DecisionKind.AUTOMATIC): _(
         "Recovery waits until an earlier letter of “%(fact)s” in the same stream is sent or given up."
     ),
-    (Decision.AWAITS_BUILD, DecisionKind.AUTOMATIC): _(
-        "Automatic recovery waits until all workers run build “%(fact)s”."
-    ),
-    (Decision.AWAITS_BUILD, DecisionKind.NEEDS_PERSON): _(
-        "Recovery has waited over a day for all workers to run build “%(fact)s”, so deploy it, correct its name, "
-        "or recover manually."
-    ),
 }
 """`fact` is the result of `_FACTS_SQL`."""
 
 _QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
-_NAMING = (Decision.LINKED_TASK, Decision.AWAITS_BUILD, Decision.STREAM_BLOCKED)
+_NAMING = (Decision.LINKED_TASK, Decision.STREAM_BLOCKED)
 
 _MANUAL_SENTENCES = {
     DeployRetry.ON: _("Deploy a fix or roll back. The task is sent once on each build on which it has not failed."),
@@ -77,17 +70,6 @@ SELECT w.letter_id, w.decision, CASE
        WHEN w.decision = 'stream_blocked' THEN (
             SELECT message_type FROM wh_dead_letters
              WHERE dead_letter_id = (SELECT deadletters_get_earlier_letter(w.letter_id)))
-       WHEN w.decision = 'awaits_build' THEN (
-            SELECT b.build
-              FROM (SELECT * FROM wh_dead_letters WHERE dead_letter_id = w.letter_id LIMIT 1) l
-             CROSS JOIN LATERAL deadletters_get_restriction(w.letter_id, statement_timestamp()) r
-              LEFT JOIN LATERAL (
-                   SELECT g.muted_until_generation FROM deadletters_failure_groups g
-                    WHERE g.group_id = r.group_id AND (l.source_table = ANY (g.muted_sources)) IS NOT FALSE
-                    LIMIT 1) g ON true
-             CROSS JOIN unnest(ARRAY[l.muted_until_generation, g.muted_until_generation])
-                   WITH ORDINALITY AS b(build, number)
-             WHERE b.build <> '' ORDER BY deadletters_has_deployed(l.source_table, b.build), b.number LIMIT 1)
        ELSE (SELECT refusal_text FROM deadletters_get_refusal(w.letter_id)) END AS fact
   FROM unnest(%s::uuid[], %s::text[]) AS w(letter_id, decision)
 """

@@ -317,9 +317,6 @@ def save_values(
         changes |= _cancel_recoveries(letters, changes)
         if any(change.cancellation for change in changes.values()):
             cancel_unwanted_recoveries()  # Later letters of their streams must not overtake them.
-    elif values.get("muted_until") or values.get("muted_until_generation"):
-        cancellation = cancel_unwanted_recoveries()
-        changes = {pk: replace(change, cancellation=cancellation.for_letter(pk)) for pk, change in changes.items()}
     if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
     DeadLetter.objects.filter(pk__in=changes).record_operator(actor.name, reason)

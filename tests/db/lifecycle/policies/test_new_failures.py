@@ -26,10 +26,6 @@ pytestmark = pytest.mark.django_db
 
 ERROR = "ValueError: no such order"
 HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
-MUTES = {
-    "time": {"muted_until": timezone.now() + timedelta(days=1)},
-    "build": {"muted_until_generation": "v9"},
-}
 
 
 def fail_in_drainer(message_id, source="wh_inbox"):
@@ -135,11 +131,10 @@ def test_policy_schedules_the_first_recovery(fail):
 @pytest.mark.sweep
 @EVERY_WAY
 @pytest.mark.parametrize("recoveries", [0, 1])
-@pytest.mark.parametrize("restriction", ["hold", *MUTES])
-def test_new_letter_of_a_restricted_group_is_neither_exhausted_nor_sent(fail, recoveries, restriction, operator, sql):
+def test_new_letter_of_a_held_group_is_neither_exhausted_nor_sent(fail, recoveries, operator, sql):
     set_policies(1, delay=3600)
     create_letter_by(fail)
-    change_only_group(operator, MUTES.get(restriction, HOLD))
+    change_only_group(operator, HOLD)
     set_policies(recoveries)
     apply.enqueue_policy_update(PolicyScope(cause=DeadLetter.objects.get().cause))
 
@@ -147,7 +142,7 @@ def test_new_letter_of_a_restricted_group_is_neither_exhausted_nor_sent(fail, re
     refingerprint.update_groups()
     tasks.recover_due()
 
-    assert get_statuses() == {RecoveryStatus.HELD if restriction == "hold" else RecoveryStatus.PENDING}
+    assert get_statuses() == {RecoveryStatus.HELD}
     assert not RecoveryRun.objects.exists()
     assert len(sql("SELECT 1 FROM queues_stream_blocks")) == (2 if fail is fail_in_perspective else 0)
 
@@ -159,10 +154,7 @@ def test_new_letter_of_a_restricted_group_is_neither_exhausted_nor_sent(fail, re
     [
         ({}, {}, RecoveryStatus.HELD),
         ({}, {**HOLD, "held_at": timezone.now()}, RecoveryStatus.HELD),
-        ({}, MUTES["time"], RecoveryStatus.PENDING),
         (HOLD, {}, RecoveryStatus.HELD),
-        (MUTES["time"], {}, RecoveryStatus.PENDING),
-        (MUTES["build"], {}, RecoveryStatus.PENDING),
         ({"operator_disposition": Disposition.RETRY_NOW}, {}, RecoveryStatus.PENDING),
     ],
 )
@@ -178,15 +170,12 @@ def test_repeated_failure_follows_operators_before_the_policy(fail, on_letter, o
     assert (letter.recovery_status, letter.occurrence_count) == (status, 2)
 
 
-@pytest.mark.parametrize(
-    ("on_group", "outcome"), [({**HOLD, "held_at": timezone.now()}, "group_held"), (MUTES["time"], "muted")]
-)
-def test_scheduled_recovery_checks_the_group_when_it_sends(on_group, outcome, sql):
+def test_scheduled_recovery_checks_the_group_when_it_sends(sql):
     set_policies(1)
     letter = create_letter_by(fail_in_drainer)
-    FailureGroup.objects.update(**on_group)
+    FailureGroup.objects.update(**HOLD, held_at=timezone.now())
 
-    assert sql("SELECT recover_dead_letter(%s, 'schedule', true) AS outcome", letter.pk) == [{"outcome": outcome}]
+    assert sql("SELECT recover_dead_letter(%s, 'schedule', true) AS outcome", letter.pk) == [{"outcome": "group_held"}]
     assert not InboxMessage.objects.exists()
 
 

@@ -253,20 +253,6 @@ def test_release_reaches_letter_with_changed_fingerprint(operator):
     assert get_state(letter) == OPEN
 
 
-def test_mute_postpones_letters_until_unmuted(operator):
-    letter = create_recent_letter()
-    group = roll_up_group(letter)
-    late = timezone.now() + timedelta(days=3)
-
-    change(group, operator, {"muted_until": late})
-    letter.refresh_from_db()
-    assert letter.next_recovery_at == late
-
-    change(group, operator, {"muted_until": None})
-    letter.refresh_from_db()
-    assert letter.next_recovery_at < timezone.now() + timedelta(hours=1)
-
-
 def test_large_group_is_held_in_batches(operator, monkeypatch):
     letters = [create_recent_letter() for _ in range(7)]
     group = roll_up_group(*letters)

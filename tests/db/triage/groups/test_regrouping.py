@@ -305,32 +305,20 @@ def test_merge_holds_a_letter_that_was_released_from_another_hold(groups, operat
     assert get_held_errors() == sorted(ERRORS[:2])
 
 
-EVERY_MUTE = pytest.mark.parametrize(
-    ("mute", "decision"),
-    [
-        ({"muted_until": timezone.now() + timedelta(days=7)}, "muted"),
-        ({"muted_until_generation": "v9"}, "awaits_build"),
-    ],
-)
-
-
 def get_decisions(errors):
     ids = list(DeadLetter.objects.filter(error_text__in=errors).values_list("pk", flat=True))
     return {row.decision for row in decide(ids, now=timezone.now()).values()}
 
 
-@pytest.mark.sweep
-@pytest.mark.usefixtures("automatic_default")
-@EVERY_MUTE
 @pytest.mark.parametrize("muted", [0, 1], ids=["target", "source"])
-def test_mute_survives_merging_and_unmerging(groups, operator, mute, decision, muted):
-    change_group(group_id=groups[muted].pk, user=operator, changes=mute)
+def test_mute_survives_merging_and_unmerging(groups, operator, muted):
+    until = timezone.now() + timedelta(days=7)
+    change_group(group_id=groups[muted].pk, user=operator, changes={"muted_until": until})
 
-    merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk, groups[2].pk], user=operator)
-    assert get_decisions(ERRORS) == {decision}
+    merged = merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk, groups[2].pk], user=operator)
 
-    unmerge_group(group_id=groups[2].pk, user=operator)
-    assert get_decisions(ERRORS) == {decision}
+    assert merged.muted_until == until
+    assert unmerge_group(group_id=groups[2].pk, user=operator).muted_until == until
 
 
 def test_merge_keeps_the_later_mute(groups, operator):

@@ -63,20 +63,17 @@ def before_upgrade():
     FailureGroup.objects.filter(pk__in=revised.values("group")).update(upgraded_at=timezone.now())
 
 
-@pytest.mark.parametrize("decision", ["group_held", "muted"])
 @pytest.mark.parametrize(("template", "groups_before", "groups_after"), [(MISSING, 1, 3), (UNKNOWN, 2, 1)])
-def test_no_letter_escapes_a_hold_or_mute(
-    fail, operator, admin_client, decision, template, groups_before, groups_after
-):
+def test_no_letter_escapes_a_hold_or_mute(fail, operator, admin_client, template, groups_before, groups_after):
     changes = {
-        "group_held": {"operator_disposition": Disposition.HOLD_INDEFINITELY.value},
-        "muted": {"muted_until": timezone.now() + timedelta(days=1)},
+        "operator_disposition": Disposition.HOLD_INDEFINITELY.value,
+        "muted_until": timezone.now() + timedelta(days=1),
     }
     with before_upgrade():
         old = fail(template, "country", "age", "age")
         refingerprint.update_groups()
         urls = [group.get_absolute_url() for group in FailureGroup.objects.all()]
-        change_group(group_id=get_letter_group(old[-1]).pk, user=operator, changes=changes[decision])
+        change_group(group_id=get_letter_group(old[-1]).pk, user=operator, changes=changes)
 
     new = fail(template, "age", "name")
     rollup.roll_up()
@@ -86,7 +83,8 @@ def test_no_letter_escapes_a_hold_or_mute(
 
     assert len(urls) == groups_before
     assert FailureGroup.objects.count() == groups_after
-    assert set(get_decisions([*old, *new])) == {decision}
+    assert set(get_decisions([*old, *new])) == {"group_held"}
+    assert not FailureGroup.objects.filter(muted_until=None).exists()
     assert get_letter_group(old[-1]) == get_letter_group(new[0])
     assert sum(FailureGroup.objects.values_list("letters", flat=True)) == 5
     assert {admin_client.get(url, follow=True).status_code for url in urls} == {200}

@@ -63,8 +63,6 @@ def classify(**options):
         ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", PERSON),
         ({"recovery_status": RECOVERING}, "sent", AUTOMATIC),
         ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", SET_ASIDE),
-        ({"cause": "terminal", "muted_until": TOMORROW}, "manual", SET_ASIDE),
-        ({"muted_until_generation": "next"}, "awaits_build", SET_ASIDE),
     ],
 )
 def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
@@ -98,7 +96,7 @@ def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted(
     assert classify() == {"schedule_disabled": PERSON}
 
     FailureGroup.objects.update(muted_until=TOMORROW)
-    assert classify() == {"muted": SET_ASIDE}
+    assert classify() == {"schedule_disabled": SET_ASIDE}
 
 
 def test_missing_handler_needs_a_person_unless_the_group_is_muted():

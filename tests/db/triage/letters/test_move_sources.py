@@ -198,7 +198,7 @@ def test_caller_can_move_a_row_whose_stream_it_has_leased(sql):
 
 
 @pytest.mark.parametrize("time", ["infinity", "-infinity", "0001-01-01 BC", "9999-12-31"])
-@pytest.mark.parametrize("column", ["dead_lettered_at", "next_recovery_at", "muted_until"])
+@pytest.mark.parametrize("column", ["dead_lettered_at", "next_recovery_at"])
 def test_out_of_range_timestamp_is_rejected(time, column, sql):
     move_with_sql(insert_row("wh_inbox"))
 

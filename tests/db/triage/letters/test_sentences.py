@@ -85,7 +85,10 @@ def test_end_of_automation_says_which_limit_was_reached(sends, hours, expected):
 
 
 def test_mute_is_named_if_it_sets_another_wait_aside():
-    assert describe(create_waiting(cause="terminal", muted_until=TOMORROW)).startswith("Muted")
+    letter = create_waiting(cause="terminal")
+    FailureGroup.objects.update(muted_until=TOMORROW)
+
+    assert describe(letter).startswith("Muted")
 
 
 def test_letters_with_different_warnings_are_counted_apart():

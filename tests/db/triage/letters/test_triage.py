@@ -20,15 +20,12 @@ FUTURE = datetime(2099, 1, 1, tzinfo=UTC)
 LETTER_CHANGES = {
     "owner": "ann",
     "operator_disposition": Disposition.HOLD_INDEFINITELY,
-    "muted_until": FUTURE,
-    "muted_until_generation": "build-9",
 }
 GROUP_CHANGES = {
     "owner": "ann",
     "state": "resolved",
     "fixed_in_generation": "build-9",
     "muted_until": FUTURE,
-    "muted_until_generation": "build-9",
     "ticket": "OPS-1",
     "runbook": "https://wiki.example/42",
 }
