@@ -1,7 +1,7 @@
 """Dead letters, their occurrences, payload versions and recovery tokens."""
 
 from functools import cached_property
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
@@ -60,6 +60,18 @@ class RecoveryStatus(models.IntegerChoices):
 
 HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
 """The letters that wait for `groups.refingerprint.parse_errors`."""
+
+
+class FailureKind(NamedTuple):
+    """The *facts* of a letter: the columns by which its policy is chosen. `policies.sql` gets them as one value."""
+
+    source_table: str
+    message_type: str
+    cause: str | None
+    failure_reason: int | None
+    source_reason: str | None = None
+    error_class: str | None = ""
+    error_code: str | None = ""
 
 
 class Disposition(models.IntegerChoices):

@@ -14,9 +14,10 @@ from django.db.models import Max, Q, QuerySet
 from deadletters.alerts.channels import DESTINATION_PREFIX
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
 from deadletters.contents.errors.fingerprints import Fingerprint, compute_fingerprint
-from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies, decide
+from deadletters.lifecycle.policies.decisions import choose_policies, decide
 from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, TaskCount
+from deadletters.models.letters import FailureKind
 from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.queues.queries import pauses
 from deadletters.triage.queues.queries.detail import MessageDetail, get_message

@@ -11,6 +11,7 @@ from django.forms.models import model_to_dict
 from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy, RecoveryStatus
+from deadletters.models.letters import FailureKind
 from deadletters.models.recovery import DeployRetry
 from queues.db import Row, fetch_all, uuid_array
 from queues.store.controls import database_now
@@ -57,24 +58,12 @@ class LetterDecision(NamedTuple):
         return self.decision in _AT_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
 
 
-class FailureKind(NamedTuple):
-    """The fields of a letter by which its policy is chosen."""
-
-    source_table: str
-    message_type: str
-    cause: str | None
-    failure_reason: int | None
-    source_reason: str | None = None
-    error_class: str | None = ""
-    error_code: str | None = ""
-
-
 def choose_policies(kinds: Sequence[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
     """Return the ID of each failure's policy, or None. The policies need IDs and positions, but need not be saved."""
     sql = """
         SELECT p.policy_id
-          FROM jsonb_array_elements(%s) WITH ORDINALITY AS kind(fields, number),
-               jsonb_populate_record(NULL::wh_dead_letters, kind.fields) l, deadletters_get_policy(l, %s) p
+          FROM jsonb_array_elements(%s) WITH ORDINALITY AS kind(facts, number),
+               deadletters_evaluate_policy(kind.facts, %s) p
          ORDER BY kind.number
     """
     return [

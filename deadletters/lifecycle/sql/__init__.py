@@ -13,15 +13,16 @@ from collections.abc import Iterable, Mapping
 from enum import Enum
 from pathlib import Path
 
+from django.db.models import IntegerField
 from psycopg.sql import Literal
 
 from deadletters.common.calls import MAX_HIDDEN_LENGTH
 from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REASONS
 from deadletters.lifecycle import rules
-from deadletters.models import Decision, Disposition, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL
+from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, FailureKind
 from deadletters.models.recovery import DEFAULT_FIRST_DELAY_SECONDS, DEFAULT_LIMIT, TRIED_POSITION
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
@@ -81,12 +82,18 @@ def _render_rows(rows: Iterable[Iterable[object]]) -> str:
     return ",\n           ".join(f"({_render_values(row)})" for row in rows)
 
 
+def _define_column(name: str) -> str:
+    return f"{name} integer" if isinstance(DeadLetter._meta.get_field(name), IntegerField) else f"{name} text"
+
+
 _ITEM_TRANSITIONS = [f"{state} {row.to_state}" for row in rules.ITEM_TRANSITIONS for state in row.from_states]
 
 CONSTANTS = {
     **QUEUE_CONSTANTS,
     **name_constants(RecoveryStatus, Disposition),
     "wait_key": WAIT_KEY_SQL,
+    "facts": ", ".join(f"'{name}', p_letter.{name}" for name in FailureKind._fields),
+    "fact_columns": ", ".join(map(_define_column, FailureKind._fields)),
     "erased": ERASED,
     "alert_type": _render_values([ALERT_MESSAGE_TYPE]),
     "rule_position": str(RULE_POSITION),

@@ -29,9 +29,7 @@ SELECT p.policy_id, count(*) AS letters
   FROM (SELECT dead_letter_id FROM wh_dead_letters WHERE recovery_status = %s
          ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) newest
  CROSS JOIN LATERAL (
-       SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(
-              l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code,
-              NULL) p
+       SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
         WHERE l.dead_letter_id = newest.dead_letter_id LIMIT 1) p
  GROUP BY 1
 """

@@ -10,10 +10,9 @@ from django.db.models import BooleanField, F, Func, Max, Q, QuerySet, Value
 from django.db.models.functions import Left
 
 from deadletters.contents.payloads.page_errors import hide_in_letter_error
-from deadletters.lifecycle.policies.decisions import FailureKind
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.models import DeadLetter, Generation, SourceWorker, TaskCount
-from deadletters.models.letters import TYPE_PREFIX
+from deadletters.models.letters import TYPE_PREFIX, FailureKind
 from deadletters.models.recovery import EXPIRED_CAUSE
 from deadletters.triage.groups.refingerprint import parse_errors
 from queues.core.outcomes import FailureReason

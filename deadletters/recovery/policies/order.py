@@ -5,9 +5,10 @@ from collections.abc import Sequence
 from copy import copy
 
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies
+from deadletters.lifecycle.policies.decisions import choose_policies
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.models import PolicyMode, RecoveryPolicy
+from deadletters.models.letters import FailureKind
 from deadletters.models.recovery import EXPIRED_CAUSE, POLICY_CAUSES
 from queues.core.outcomes import Cause
 from queues.core.sources import SOURCES

@@ -13,7 +13,7 @@ from django.utils.translation import ngettext
 
 from deadletters.base.display.sections import load_section
 from deadletters.base.labels import display_name
-from deadletters.lifecycle.policies.decisions import FailureKind, choose_policies
+from deadletters.lifecycle.policies.decisions import choose_policies
 from deadletters.lifecycle.policies.simulate import (
     MAX_COUNTED,
     SENDING,
@@ -26,6 +26,7 @@ from deadletters.lifecycle.policies.simulate import (
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import Decision, PolicyMode, RecoveryPolicy
+from deadletters.models.letters import FailureKind
 from deadletters.models.recovery import EXPIRED_CAUSE, DeployRetry
 from deadletters.recovery.policies import known, order
 from deadletters.recovery.progress import format_duration

@@ -42,8 +42,9 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
          CROSS JOIN LATERAL (
                SELECT * FROM deadletters_build_retry_candidates(b.build, b.source, now(), %(policies)s::jsonb)
                 LIMIT %(limit)s) c
-         CROSS JOIN LATERAL (SELECT l FROM wh_dead_letters l WHERE l.dead_letter_id = c.dead_letter_id LIMIT 1) letter
-         CROSS JOIN LATERAL deadletters_get_policy(letter.l, %(policies)s::jsonb) p
+         CROSS JOIN LATERAL (SELECT deadletters_get_facts(l) AS facts FROM wh_dead_letters l
+                              WHERE l.dead_letter_id = c.dead_letter_id LIMIT 1) letter
+         CROSS JOIN LATERAL deadletters_evaluate_policy(letter.facts, %(policies)s::jsonb) p
          LIMIT %(limit)s
     """
     rows = fetch_all(sql, {"policies": serialize_policies(policies), "unversioned": UNVERSIONED, "limit": limit})

@@ -53,7 +53,7 @@ SELECT f.fingerprint FROM deadletters_group_fingerprints f
 """With IS NULL, the planner could use the index of sites, which has the whole backlog."""
 # A letter that was inserted without a schedule does not get one. One with warnings may have lost it by waiting.
 _AWAITING_ERROR_SQL = """
-SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_get_policy(l) p
+SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND p.awaits_error
    AND (l.next_recovery_at IS NOT NULL OR deadletters_may_have_warnings(l))
 """

@@ -120,7 +120,7 @@ def test_task_applies_group_holds_before_recovering(operator):
 
 def test_far_future_timestamp_does_not_fail_the_scan():
     from_the_future = create_due_letter(dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC))
-    PolicyUpdateJob.objects.create()  # The scan then computes the first delay again.
+    PolicyUpdateJob.objects.create(cause="")  # The scan then computes the first delay again.
     letter = create_due_letter()
 
     assert scan() == 2

@@ -308,7 +308,8 @@ INSERT INTO deadletters_recovery_policies
 SELECT * FROM jsonb_populate_recordset(NULL::deadletters_recovery_policies, %s)
 """
 LIST_AUTOMATIC = """
-SELECT number FROM failures LEFT JOIN deadletters_get_policy(letter) p ON true WHERE p.max_recoveries > 0
+SELECT number FROM failures LEFT JOIN deadletters_evaluate_policy(deadletters_get_facts(letter)) p ON true
+ WHERE p.max_recoveries > 0
 """
 LIST_AUTOMATIC_BEFORE = f"{LIST_AUTOMATIC} OR (letter).cause = 'no_handler' AND NOT (p.is_automatic OR p.is_opted_out)"
 

@@ -127,7 +127,8 @@ CREATE FUNCTION deadletters_import(
     p_connector text, p_messages jsonb, p_bodies bytea[], p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-    v_due_times jsonb := deadletters_get_first_due_times(p_connector, p_messages, p_now, 'imported');
+    v_due_times jsonb := deadletters_get_first_due_times(
+        p_messages, jsonb_build_object('source_table', p_connector, 'cause', 'imported'), p_now);
     v_failures jsonb;
 BEGIN
     -- RabbitMQ repeats the time of the first failure, which says nothing about the order of this one.

@@ -113,7 +113,7 @@ CREATE FUNCTION deadletters_create_letters_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
-    v_due_times jsonb := deadletters_get_first_due_times('{{work}}', p_moves, p_now);
+    v_due_times jsonb := deadletters_get_first_due_times(p_moves, jsonb_build_object('source_table', '{{work}}'), p_now);
 BEGIN
     INSERT INTO wh_dead_letters (
            dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,

@@ -45,6 +45,7 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                                   AND NOT EXISTS (SELECT FROM deadletters_blocking_letter(l))
       FROM deadletters_group_fingerprints f
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
+     CROSS JOIN LATERAL deadletters_get_facts(l) AS letter(facts)
      WHERE l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND l.generation IS DISTINCT FROM p_build AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND p_source IN ('', l.source_table)
@@ -61,9 +62,7 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                    ELSE b.types @> ARRAY[l.message_type] END
                AND CASE
                    WHEN (l.generation NOT IN ('', 'unversioned') OR l.dead_lettered_at < coalesce(b.deployed_at, p_now))
-                        AND (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(
-                                    l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason,
-                                    l.error_class, l.error_code, p_policies) p)
+                        AND (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(letter.facts, p_policies) p)
                         AND NOT deadletters_was_offered(l.dead_letter_id, l.row_version, b.id)
                    THEN NOT EXISTS (SELECT FROM deadletters_occurrences e
                                      WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)

@@ -187,8 +187,7 @@ BEGIN
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
            is_recovery_counted = o.dead_letter_id = ANY (v_counted),
            recovery_policy_id = CASE WHEN o.dead_letter_id = ANY (v_counted) THEN (
-               SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(
-                      l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code, NULL) p
+               SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
                 WHERE l.dead_letter_id = o.dead_letter_id) END,
            recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l
                                 WHERE l.dead_letter_id = o.dead_letter_id)

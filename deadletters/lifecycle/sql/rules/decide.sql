@@ -130,10 +130,9 @@ BEGIN
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
                     ELSE d.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent
           FROM unnest(p_letters) AS requested(id)
-         CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
+         CROSS JOIN LATERAL (SELECT *, deadletters_get_facts(d) AS facts FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
          CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now, p_policies) r
-         CROSS JOIN LATERAL deadletters_evaluate_policy(
-               d.source_table, d.message_type, d.cause, d.failure_reason, d.source_reason, d.error_class, d.error_code, p_policies) p
+         CROSS JOIN LATERAL deadletters_evaluate_policy(d.facts, p_policies) p
     LOOP
         dead_letter_id := l.dead_letter_id;
         policy_id := l.policy_id;

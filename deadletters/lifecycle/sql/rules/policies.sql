@@ -1,5 +1,6 @@
 -- Choose a letter's policy, and compute its delays. These functions take no locks.
 --
+-- p_facts: all that policies know about a letter. See deadletters_get_facts.
 -- p_policies: for a simulation, a JSON array of rows to use instead of those in deadletters_recovery_policies.
 
 -- Returns the stored policies, or those of a simulation, which are a JSON array.
@@ -34,42 +35,51 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                 ELSE 'attempts_exhausted' END
 $$;
 
+-- Returns the columns of a letter by which its policy is chosen, as FailureKind (models/letters.py) has them.
+-- error_class and error_code are '' if the error has none, and null if it has not been parsed.
+--
+-- Call it in the query that reads the table. From a subquery, PostgreSQL would copy the row with its payload.
+CREATE FUNCTION deadletters_get_facts(p_letter wh_dead_letters) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT jsonb_build_object({{facts}})
+$$;
+
 -- Returns the first policy that matches a failure, or no row.
 --
--- p_class, p_code: '' if the error has none, and NULL if it has not been parsed.
--- p_is_lost: the task has raised no error. A policy with the mode 'repeat' then matches whatever error it selects.
+-- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it selects.
 -- retries_after_deploy: the policy has that field, and it covers this source and cause.
 -- awaits_error: whether this policy matches depends on the unparsed error.
-CREATE FUNCTION deadletters_choose_policy(
-    p_source text, p_type text, p_cause text, p_reason integer, p_class text, p_code text, p_is_lost boolean, p_policies jsonb
-) RETURNS TABLE (
+CREATE FUNCTION deadletters_choose_policy(p_facts jsonb, p_policies jsonb)
+RETURNS TABLE (
     policy_id bigint, mode text, is_default boolean, max_recoveries integer, first_delay_seconds integer,
     retries_after_deploy boolean, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
-    SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds,
-           p.retries_after_deploy AND (p.cause <> '' OR p_cause IN ({{ordinary_causes}}))
-           AND (p.source <> '' OR p_source IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')),
-           error.matches IS NULL
-      FROM deadletters_get_policies(p_policies) p
+    SELECT policy.*
+      FROM jsonb_to_record(p_facts) AS l({{fact_columns}})
+     CROSS JOIN LATERAL (SELECT deadletters_get_cause(l.cause, l.failure_reason, l.source_reason) AS cause OFFSET 0) failure
      CROSS JOIN LATERAL (
-           SELECT p.mode = 'repeat' AND p_is_lost
-                  OR p.error_class IN ('', p_class) AND p.error_code IN ('', p_code)
-                     AND (p.failure_reason IS NULL OR p.failure_reason = p_reason) IS TRUE AS matches) error
-     WHERE (p.cause = p_cause OR p.cause = '' AND (p.mode = 'manual' OR p_cause IN ({{ordinary_causes}})))
-       AND error.matches IS NOT FALSE
-       AND deadletters_matches_source(p_source, p.source) AND deadletters_matches_type(p_type, p.message_type)
-     ORDER BY p.is_default, p.position, p.id
-     LIMIT 1
+           SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds,
+                  p.retries_after_deploy AND (p.cause <> '' OR failure.cause IN ({{ordinary_causes}}))
+                  AND (p.source <> '' OR l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')),
+                  error.matches IS NULL
+             FROM deadletters_get_policies(p_policies) p
+            CROSS JOIN LATERAL (
+                  SELECT p.mode = 'repeat' AND (l.source_reason IN ({{lost_worker_reasons}})) IS TRUE
+                         OR p.error_class IN ('', l.error_class) AND p.error_code IN ('', l.error_code)
+                            AND (p.failure_reason IS NULL OR p.failure_reason = l.failure_reason) IS TRUE AS matches) error
+            WHERE (p.cause = failure.cause OR p.cause = '' AND (p.mode = 'manual' OR failure.cause IN ({{ordinary_causes}})))
+              AND error.matches IS NOT FALSE
+              AND deadletters_matches_source(l.source_table, p.source) AND deadletters_matches_type(l.message_type, p.message_type)
+            ORDER BY p.is_default, p.position, p.id
+            LIMIT 1) policy
 $$;
 
--- Returns one row with the policy for these columns of a letter. Its columns are NULL or false if none matches, or if awaits_error is true.
+-- Returns one row with the policy for a failure. Its columns are NULL or false if none matches, or if awaits_error is true.
 --
 -- awaits_handler: the letter had no handler, and is sent once there is one. A manual policy that a person has added
 --     prevents that.
 -- max_recoveries, first_delay_seconds: NULL if nothing but a person or a deploy sends the letter.
-CREATE FUNCTION deadletters_evaluate_policy(
-    p_source text, p_type text, p_cause text, p_reason integer, p_source_reason text, p_class text, p_code text, p_policies jsonb
-) RETURNS TABLE (
+CREATE FUNCTION deadletters_evaluate_policy(p_facts jsonb, p_policies jsonb DEFAULT NULL)
+RETURNS TABLE (
     policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
     first_delay_seconds integer, retries_after_deploy boolean, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
@@ -78,25 +88,12 @@ CREATE FUNCTION deadletters_evaluate_policy(
            CASE WHEN sends.is_automatic THEN p.max_recoveries WHEN sends.awaits_handler THEN {{max_handler_recoveries}} END,
            CASE WHEN sends.is_automatic THEN p.first_delay_seconds WHEN sends.awaits_handler THEN 0 END,
            (p.retries_after_deploy AND NOT p.awaits_error) IS TRUE, p.awaits_error IS TRUE
-      FROM (SELECT) one_row
-      LEFT JOIN deadletters_choose_policy(
-           p_source, p_type, deadletters_get_cause(p_cause, p_reason, p_source_reason), p_reason, p_class, p_code,
-           (p_source_reason IN ({{lost_worker_reasons}})) IS TRUE, p_policies) p ON true
+      FROM (SELECT p_facts AS facts OFFSET 0) letter  -- The facts are computed once.
+      LEFT JOIN deadletters_choose_policy(letter.facts, p_policies) p ON true
      CROSS JOIN LATERAL (
            SELECT (p.mode <> 'manual' AND NOT p.awaits_error) IS TRUE AS is_automatic,
-                  (p_cause = 'no_handler') IS TRUE
+                  (letter.facts ->> 'cause' = 'no_handler') IS TRUE
                       AND (p.mode = 'manual' AND p.is_default) IS NOT FALSE AS awaits_handler) sends
-$$;
-
--- Calls deadletters_evaluate_policy for a letter. PostgreSQL copies the row with its payload, so pages must not call it.
-CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters, p_policies jsonb DEFAULT NULL)
-RETURNS TABLE (
-    policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
-    first_delay_seconds integer, retries_after_deploy boolean, awaits_error boolean
-) LANGUAGE sql STABLE AS $$
-    SELECT * FROM deadletters_evaluate_policy(
-           p_letter.source_table, p_letter.message_type, p_letter.cause, p_letter.failure_reason, p_letter.source_reason,
-           p_letter.error_class, p_letter.error_code, p_policies)
 $$;
 
 -- Returns the names of a letter's linked tasks that have no automatic policy. The name '*' could be any task, so no
@@ -111,9 +108,13 @@ BEGIN
           FROM wh_dead_letters l, jsonb_array_elements(l.origin -> 'linked_tasks') link,
                LATERAL (SELECT link ->> 0
                         UNION ALL
-                        SELECT p.message_type FROM deadletters_get_policies(p_policies) p WHERE link ->> 0 = '*') t(name)
+                        SELECT p.message_type FROM deadletters_get_policies(p_policies) p WHERE link ->> 0 = '*') t(name),
+               deadletters_get_facts(l) AS own(facts),
+               -- A linked task has raised no error, like one whose worker died.
+               LATERAL (SELECT own.facts || jsonb_build_object(
+                   'message_type', t.name, 'source_reason', 'worker_died', 'error_class', '', 'error_code', '')) linked(facts)
          WHERE l.dead_letter_id = p_letter AND NOT EXISTS (
-               SELECT FROM deadletters_choose_policy(l.source_table, t.name, l.cause, l.failure_reason, '', '', true, p_policies) p
+               SELECT FROM deadletters_choose_policy(linked.facts, p_policies) p
                 WHERE p.max_recoveries > 0 AND (p.mode = 'repeat' OR p.mode = 'recover' AND NOT p_needs_repeat))
          ORDER BY 1);
 END $$;
@@ -124,8 +125,7 @@ CREATE FUNCTION deadletters_may_repeat(p_letter uuid, p_policies jsonb DEFAULT N
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (
-        SELECT FROM wh_dead_letters l, deadletters_evaluate_policy(
-               l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code, p_policies) p
+        SELECT FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l), p_policies) p
          WHERE l.dead_letter_id = p_letter AND p.mode = 'repeat' AND l.source_reason IS DISTINCT FROM 'task_revoked'
            AND deadletters_get_manual_links(p_letter, p_policies, true) = '{}');
 END $$;
@@ -143,24 +143,16 @@ $$;
 -- Returns {letter id: due_at} for the new letters of a batch, choosing the policy once for each kind of failure.
 -- With these times in place, deadletters_apply_policies does not have to write most letters a second time.
 --
--- p_letters: array of {dead_letter_id, is_new, message_type, cause, failure_reason, source_reason, error_class, error_code}.
--- p_cause: the cause of all the letters, instead of their own.
-CREATE FUNCTION deadletters_get_first_due_times(p_source text, p_letters jsonb, p_now timestamptz, p_cause text DEFAULT NULL)
+-- p_letters: array of objects with dead_letter_id, is_new and the letter's facts, except for the p_shared_facts of all.
+CREATE FUNCTION deadletters_get_first_due_times(p_letters jsonb, p_shared_facts jsonb, p_now timestamptz)
 RETURNS jsonb LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN (
         SELECT jsonb_object_agg(letter.id, p_now + interval '1 second' * p.first_delay_seconds)
-          FROM (SELECT l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code,
-                       array_agg(l.dead_letter_id) AS ids
-                  FROM jsonb_to_recordset(p_letters) AS l(
-                       dead_letter_id uuid, is_new boolean, message_type text, cause text, failure_reason integer,
-                       source_reason text, error_class text, error_code text)
-                 WHERE l.is_new GROUP BY 1, 2, 3, 4, 5, 6) kind
-         CROSS JOIN LATERAL deadletters_choose_policy(
-               p_source, kind.message_type,
-               deadletters_get_cause(coalesce(p_cause, kind.cause), kind.failure_reason, kind.source_reason),
-               kind.failure_reason, kind.error_class, kind.error_code,
-               (kind.source_reason IN ({{lost_worker_reasons}})) IS TRUE, NULL) p
+          FROM (SELECT to_jsonb(l) - 'dead_letter_id' AS facts, array_agg(l.dead_letter_id) AS ids
+                  FROM jsonb_to_recordset(p_letters) AS l(dead_letter_id uuid, is_new boolean, {{fact_columns}})
+                 WHERE l.is_new GROUP BY 1) kind
+         CROSS JOIN LATERAL deadletters_choose_policy(kind.facts || p_shared_facts, NULL) p
          CROSS JOIN LATERAL unnest(kind.ids) AS letter(id)
          WHERE p.mode <> 'manual' AND NOT p.awaits_error);
 END $$;

@@ -102,8 +102,8 @@ CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_now t
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (
-        SELECT FROM wh_dead_letters l, deadletters_get_restriction(p_letter, p_now) r, deadletters_evaluate_policy(
-               l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code, NULL) p
+        SELECT FROM wh_dead_letters l, deadletters_get_restriction(p_letter, p_now) r,
+               deadletters_evaluate_policy(deadletters_get_facts(l)) p
          WHERE l.dead_letter_id = p_letter AND nullif(r.restriction, 'exhausted') IS NULL
            AND CASE WHEN p_build IS NULL THEN l.recovery_attempts <= p.max_recoveries
                          AND NOT EXISTS (SELECT FROM deadletters_get_gate(r.group_id, l.source_table) g WHERE g.is_paused) AND (

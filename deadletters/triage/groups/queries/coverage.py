@@ -11,13 +11,12 @@ from queues.db import fetch_all, uuid_array
 _POLICIES_SQL = """
 SELECT k.source_table AS source, left(k.message_type, %(max_length)s) AS task,
        p.id AS policy_id, p.name AS policy_name, p.source AS policy_source
-  FROM (SELECT l.source_table, l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code,
-               max(l.dead_lettered_at) AS last_failed_at
+  FROM (SELECT l.source_table, l.message_type, l.facts, max(l.dead_lettered_at) AS last_failed_at
           FROM unnest(%(letter_ids)s::uuid[]) AS requested(id)
-         CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters WHERE dead_letter_id = requested.id LIMIT 1) l
-         GROUP BY 1, 2, 3, 4, 5, 6, 7) k
- CROSS JOIN LATERAL deadletters_evaluate_policy(
-       k.source_table, k.message_type, k.cause, k.failure_reason, k.source_reason, k.error_class, k.error_code, NULL) e
+         CROSS JOIN LATERAL (SELECT *, deadletters_get_facts(l) AS facts FROM wh_dead_letters l
+                              WHERE dead_letter_id = requested.id LIMIT 1) l
+         GROUP BY 1, 2, 3) k
+ CROSS JOIN LATERAL deadletters_evaluate_policy(k.facts) e
   LEFT JOIN deadletters_recovery_policies p ON p.id = e.policy_id AND e.is_automatic
  ORDER BY k.last_failed_at DESC
 """
