@@ -24,7 +24,6 @@ MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
 MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
-MAX_WAIT_SECONDS = 30 * 24 * 3600
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,9 +56,6 @@ class Conf:
 
     observation_seconds: float = 120
     """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
-
-    wait_seconds: float = 24 * 3600
-    """How long a run waits for an error to clear, if a policy has started it or an operator has not chosen a time."""
 
     retention_days: Mapping[str, int] = field(default_factory=dict)
     """Days to keep closed letters, for any of CLOSED_STATUSES. A status that is not listed is kept."""
@@ -105,7 +101,6 @@ class Conf:
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
-        _check_seconds("WAIT_SECONDS", self.wait_seconds, MAX_WAIT_SECONDS)
         _check_seconds("INCIDENT_QUIET_SECONDS", self.incident_quiet_seconds, MAX_INCIDENT_QUIET_SECONDS)
         _check_subject_rules(self.subject_rules)
         _check_decoders(self.decoders)
@@ -197,6 +192,8 @@ def conf() -> Conf:
     values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "DEADLETTERS", {}).items()}
     if "episode_quiet_seconds" in values:  # Its name in 0.3.0.
         values["incident_quiet_seconds"] = values.pop("episode_quiet_seconds")
+    if "wait_seconds" in values:
+        raise InvalidSetting("WAIT_SECONDS", values["wait_seconds"], "unset: a recovery policy now waits for an outage")
     allowed = {field.name for field in fields(Conf)}
     for name, value in values.items():
         if name not in allowed:

@@ -78,7 +78,7 @@ _IS_NOTIFICATION = Q(source_table=OUTBOX, message_type=ALERT_MESSAGE_TYPE)
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    # A run that waits for the error to clear would otherwise announce the same outage again with its own sends.
+    # A policy's run would otherwise announce the same outage again with its own sends.
     was_sent_by_gate = Exists(RecoveryItem.objects.filter(pk=OuterRef("current_item_id"), run__has_gate=True))
     recent = _get_letters(rule).filter(
         Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_sent_by_gate,

@@ -13,7 +13,7 @@ from deadletters.base.fields import MAX_REASON
 from deadletters.base.filters import DISPOSITIONS, LetterFilter
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
-from deadletters.recovery.plan import Duplicates
+from deadletters.recovery.plan import WAIT_REMOVED, Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
@@ -176,9 +176,6 @@ class PlanOptions(Body):
     stop_failures = serializers.IntegerField(help_text="Failures that stop the run. Null for never.", **CLEARABLE)
     stop_share = serializers.FloatField(required=False, help_text="Failure rate, up to 1, also required for a stop.")
     deadline_seconds = serializers.IntegerField(required=False, help_text="Time to wait for each outcome.")
-    wait_seconds = serializers.IntegerField(
-        required=False, help_text="Time to wait for the error to clear, trying one letter a minute. 0 does not wait."
-    )
     duplicates = serializers.ChoiceField(
         Duplicates.choices, required=False, help_text="How to send letters that are the same call."
     )
@@ -191,6 +188,11 @@ class PlanOptions(Body):
     by_name = serializers.BooleanField(required=False, help_text="Choose `by_name` of the `call_choices`.")
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
     starts_at = TimeField(**CLEARABLE)
+
+    def to_internal_value(self, data: Any) -> Any:
+        if isinstance(data, Mapping) and "wait_seconds" in data:
+            raise serializers.ValidationError({"wait_seconds": [WAIT_REMOVED]})
+        return super().to_internal_value(data)
 
 
 class RunStart(RecoveryRequest):

@@ -79,18 +79,18 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     letter.destination = Route(**letter.origin["route"]).destination
 
 
-def select_rerouted(letters: QuerySet[DeadLetter], chosen: str = "") -> QuerySet[DeadLetter]:
+def _select_rerouted(letters: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
     """Return the letters of brokers that go elsewhere than to the queue whose way back their import has checked."""
     brokers = [name for name, connector in get_connectors().items() if isinstance(connector, BrokerConnector)]
     imported = Coalesce(KT("origin__route__imported"), Value(""), output_field=TextField())
     letters = letters.filter(source_table__in=brokers, origin__has_key="route").alias(imported=imported)
-    return letters.exclude(imported=chosen or F("destination"))
+    return letters.exclude(imported=F("destination"))
 
 
 def warn_of_rerouting(letters: QuerySet[DeadLetter]) -> None:
     """Warn that letters may not return if they have another destination than at their import. Locks those letters."""
     unwarned = Q(warnings__isnull=True) | ~Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}])
-    letters = select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")
+    letters = _select_rerouted(letters).filter(unwarned).only("warnings", "row_version", "source_table")
     if rerouted := list(letters.select_for_update(skip_locked=True)):
         for letter in rerouted:
             has_receipts = get_connectors()[letter.source_table].sends_receipts

@@ -185,12 +185,11 @@ class RecoveryRun(models.Model):
         patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
             text to keep numbers exact.
         confirmed_at: When a user started the run. `starts_at` can be later.
-        has_gate: The run waits for the error to clear, as every policy's run does. See `recovery.gate`.
+        has_gate: The run is a policy's, and waits for the error to clear. See `recovery.gate`.
         waiting_since: When the gate closed, or None while it is open.
         next_canary_at: When the closed gate can send its next canary. `canary_count` counts all that it has sent.
         opened_at: When a success last opened the gate. The window and the stop rule count only later items.
         interrupted_at: When the run was last paused, or its schedule disabled. Its letters' day starts again then.
-        wait_ends_at: When a manual run stops waiting. In a policy's run, each letter has a day of its own.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that its user may recover. The snapshot narrows them to those of its letters.
@@ -235,7 +234,6 @@ class RecoveryRun(models.Model):
     canary_count = models.IntegerField(db_default=0)
     opened_at = models.DateTimeField(null=True)
     interrupted_at = models.DateTimeField(null=True)
-    wait_ends_at = models.DateTimeField(null=True)
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")  # A StopReason code.
@@ -342,7 +340,7 @@ class RecoveryRun(models.Model):
     @property
     def is_by_policy(self) -> bool:
         """True for the run through which policies send the letters of one group and source."""
-        return self.has_gate and self.kind == RunKind.SCHEDULE
+        return self.has_gate
 
     @property
     def is_automatic(self) -> bool:
@@ -401,7 +399,8 @@ class RecoveryItem(models.Model):
         position: The order in which the items are sent, after the canaries.
         call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
         is_canary: The letter is one of those that a run without a gate tries first.
-        sends_left: How often a gate may still send the letter. None if the run has no gate, or has let the letter go.
+        sends_left: What remained of the policy's limit when the letter last fell due. It only orders the canaries.
+            None if the run has no gate, or has let the letter go.
         reason: An `ItemReason`, or the `Decision` that rejected the letter. `reason_params` has the label's parameters.
         delayed_until: When the message is due, if it has an ETA, its handler raised `Delay`, or it is retrying.
         is_retrying: An attempt has failed since the item was sent, and was not the last.

@@ -19,7 +19,6 @@ class StopReason(models.TextChoices):
     TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
     CLAIMS_LOST = "claims_lost", _("stopped automatically: workers keep getting lost while they send its letters")
     CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
-    ERROR_DID_NOT_CLEAR = "error_did_not_clear", _("stopped automatically: its time to wait has ended")
     DISPATCH_FAILED = "dispatch_failed", _("stopped automatically after repeated %(error)s; see the worker's log")
     INVALID_PLAN = "invalid_plan", _("invalid options: %(error)s")
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
@@ -27,6 +26,13 @@ class StopReason(models.TextChoices):
     TOO_MANY_LETTERS = "too_many_letters", _("more than %(limit)s letters match; use a narrower filter")
     ERASED = "erased", _("stopped automatically: its selection or patch named a subject that was erased")
     NO_MATCHES = "no_matches", _("no letters match")
+
+    # Only runs that an earlier version started have these.
+    ERROR_DID_NOT_CLEAR = "error_did_not_clear", _("stopped automatically: its time to wait has ended")
+    PACE_REMOVED = (
+        "pace_removed",
+        _("stopped by the upgrade: only policies now wait for an error to clear. Recover its letters in a new run"),
+    )
 
 
 class PauseReason(models.TextChoices):

@@ -135,7 +135,8 @@ def continue_stopping(run: RecoveryRun) -> None:
     has_more = _withdraw_scheduled(run)
     store.withdraw_blocked_items(run.pk)
     has_more |= store.skip_waiting_items(run.pk) == store.SKIP_BATCH_SIZE
-    has_more |= gate.let_go(run) == store.SKIP_BATCH_SIZE
+    if run.has_gate:
+        has_more |= gate.let_go(run) == store.SKIP_BATCH_SIZE
     if not has_more:
         store.end_run(run.pk, RunState.STOPPED)
 
@@ -158,10 +159,7 @@ def _start(run: RecoveryRun, plan: Plan) -> None:
         duplicates.skip_older(run, plan)
     elif run.kind == RunKind.BUILD_RETRY:
         duplicates.skip_older_periodic(run)
-    if plan.wait_seconds:
-        gate.start(run, plan)
-    else:
-        store.mark_canaries(run.pk, plan.canary)
+    store.mark_canaries(run.pk, plan.canary)
     store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
 
 
@@ -221,8 +219,7 @@ def _step_open_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     if gate.should_close(run, plan, counts):
         gate.close(run, counts)
         return True
-    if gate.update_items(run):
-        counts.counted_at = 0  # The cached counts lack the items that wait again.
+    if gate.release_skipped(run):
         return True
     return counts.waiting > 0 and _send(run, plan, counts)
 

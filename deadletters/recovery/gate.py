@@ -1,9 +1,9 @@
-"""The gate of a run that waits for an error to clear: every policy's run, and a manual one with `wait_seconds`.
+"""The gate of a policy's run, which waits for an error to clear.
 
 A closed gate sends one due letter a minute, the *canary*. A success opens it, and the run's letters go through the
 usual window. The stop rule closes it again, and so does running out of letters.
 
-Every waiting item is due. The scheduler adds a policy's letters, and a manual run takes back its own failed items.
+Every waiting item is due, because the scheduler adds a letter each time that it falls due.
 The caller of each function that takes a run has locked it.
 """
 
@@ -14,14 +14,11 @@ from uuid import UUID
 from django.db.models import DateTimeField, Exists, F, Max, OuterRef, Q, QuerySet, Value
 from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Coalesce, Greatest, Now
-from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record, record_many
 from deadletters.base.wakeups import wake_dispatcher, wake_dispatcher_after
-from deadletters.common.failures.warnings import WarningCode
 from deadletters.conf import conf
-from deadletters.connectors import destinations
-from deadletters.connectors.registry import get_connectors, load_all_connectors
+from deadletters.connectors.registry import get_connectors
 from deadletters.lifecycle.policies.decisions import LetterDecision, apply_policies, decide
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_WAIT, OPEN
 from deadletters.lifecycle.transitions import lock_calls
@@ -40,14 +37,13 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.letters import DeadLetterQuerySet
-from deadletters.models.recovery import DEFAULT_LIMIT, RANDOM_ORDER
-from deadletters.models.run_reasons import ItemReason, StopReason
-from deadletters.recovery import duplicates, patching, snapshot, store
-from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.models.recovery import RANDOM_ORDER
+from deadletters.models.run_reasons import StopReason
+from deadletters.recovery import duplicates, snapshot, store
+from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import FAILED, ItemCounts
-from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
-from queues.db import fetch_value
+from queues.core.sources import OUTBOX
 from queues.logs import get_logger
 from queues.store.controls import database_now
 from queues.workers import wakeups
@@ -75,32 +71,6 @@ HAS_CANARY_WORK = Q(
 """Matches the closed gates whose next canary is due, or that may open."""
 
 
-def find_unconfirmed_sources(run: RecoveryRun) -> list[str]:
-    """Return those of a run's sources in which nothing confirms that a recovery has succeeded."""
-    confirmed = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
-    return sorted(set(run.sources or ()) - confirmed - {INBOX, BROKER, PERSPECTIVES})
-
-
-def explain_refusal(run: RecoveryRun) -> str:
-    """Return why a prepared run cannot wait for an error to clear, translated, or "" if it can."""
-    sources = find_unconfirmed_sources(run)
-    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), source_table__in=sources)
-    is_warned = Exists(letters.filter(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}]))
-    is_rerouted = Exists(destinations.select_rerouted(letters, run.destination))
-    if sources and run.items.filter(is_warned | is_rerouted, state=ItemState.WAITING).exists():
-        return _("Cannot wait for the error to clear, because neither a success nor a failure would be reported.")
-    return ""
-
-
-def start(run: RecoveryRun, plan: Plan) -> None:
-    """Give a manual run a closed gate."""
-    now = database_now()
-    run.items.filter(state=ItemState.WAITING).update(sends_left=DEFAULT_LIMIT)
-    ends_at = now + timedelta(seconds=plan.wait_seconds)
-    store.update_run(run.pk, has_gate=True, has_passed_canary=True, waiting_since=now, wait_ends_at=ends_at)
-    _record(run, "run_wait")
-
-
 def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
     """Make locked letters that are due wait in their policy's run. The scheduler next checks each when its day ends."""
     snapshot.add_letters(run, {letter_id: row.sends_left or 0 for letter_id, row in decisions.items()})
@@ -114,20 +84,13 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
     wake_dispatcher()
 
 
-def update_items(run: RecoveryRun) -> bool:
-    """Take back the items of a manual run that are due, or let go of those that a policy's run has skipped.
-
-    Returns False if there were none.
-    """
-    if run.is_by_policy:
-        return bool(_release_letters(run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)))
-    return bool(fetch_value("SELECT deadletters_return_items(%s)", [run.pk]))
+def release_skipped(run: RecoveryRun) -> bool:
+    """Let go of a batch of the letters that the run has skipped. Return False if there were none."""
+    return bool(_release_letters(run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)))
 
 
 def let_go(run: RecoveryRun) -> int:
     """Let go of a batch of the letters of a policy's run that is ending, and return their number."""
-    if not run.is_by_policy:
-        return 0
     if run.stop_reason == StopReason.BY_USER:
         return _hold_letters(run)
     return _release_letters(run.items.filter(state=ItemState.SKIPPED))
@@ -205,45 +168,32 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     # Read this first. A letter that gets its outcome in between then counts twice, but is never missed.
     has_sent_items = run.items.filter(state=ItemState.SENT).exists()
     store.withdraw_blocked_items(run.pk)
-    if (run.is_by_policy or plan.duplicates == Duplicates.NEWEST) and (closed := duplicates.close_older(run)) != 0:
+    if (closed := duplicates.close_older(run)) != 0:
         return bool(closed)
-    if update_items(run):
+    if release_skipped(run):
         return True
     if _has_succeeded(run, now):
         _open(run, now)
         return True
-    if run.wait_ends_at and now >= run.wait_ends_at and not has_sent_items and _has_letters_to_send(run):
-        store.set_stop_reason(run.pk, StopReason.ERROR_DID_NOT_CLEAR)
-        _record(run, "run_wait_failed", canaries=run.canary_count)
-        return True
     if not _has_letters_to_send(run):
         return not has_sent_items and _finish(run)
-    is_time = now >= (run.next_canary_at or now) and (run.wait_ends_at is None or now < run.wait_ends_at)
+    is_time = now >= (run.next_canary_at or now)
     return is_time and run.items.filter(state=ItemState.WAITING).exists() and _send_canary(run, plan, now)
 
 
 def _has_letters_to_send(run: RecoveryRun) -> bool:
     """Return True if any of the run's letters waits, or will be due again."""
-    if run.items.filter(state=ItemState.WAITING).exists():
-        return True
-    if run.is_by_policy:
-        return run.items.filter(_has_scheduled_letter()).exists()
-    return _has_returning_items(run)
-
-
-def _has_returning_items(run: RecoveryRun) -> bool:
-    failed = run.items.filter(state__in=FAILED, sends_left__gt=0)
-    return failed.alias(returns_at=store.RETURN_TIME).filter(returns_at__isnull=False).exists()
+    return run.items.filter(state=ItemState.WAITING).exists() or run.items.filter(_has_scheduled_letter()).exists()
 
 
 def _finish(run: RecoveryRun) -> bool:
     if let_go(run):
         return True
-    if run.is_by_policy and run.items.filter(state=ItemState.SKIPPED, sends_left__isnull=False).exists():
+    if run.items.filter(state=ItemState.SKIPPED, sends_left__isnull=False).exists():
         return False  # Its letter is locked.
     if _get_unconfirmed_canaries(run).filter(~_has_returned()).exists() and not _is_overdue(run):
         return False  # If the message comes back, this run tries it again.
-    if run.is_by_policy and _awaits_duplicates(run):
+    if _awaits_duplicates(run):
         return False
     store.end_run(run.pk, RunState.FINISHED)
     log.info("recovery_run_finished", run_id=str(run.pk))
@@ -269,8 +219,7 @@ def _is_overdue(run: RecoveryRun) -> bool:
 
 def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
     """Return True if a letter that was sent since the gate closed has succeeded, as far as its source can tell."""
-    is_confirmed = Q(state=ItemState.RECOVERED) | Q(state=ItemState.REDELIVERED, reason=ItemReason.LOGGED_ERROR)
-    if run.get_canaries().filter(is_confirmed).exists() or (run.is_by_policy and _has_other_success(run)):
+    if run.get_canaries().filter(state=ItemState.RECOVERED).exists() or _has_other_success(run):
         return True
     canaries = _get_unconfirmed_canaries(run)
     letters = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id"))
@@ -339,17 +288,14 @@ def _select_group_letters(run: RecoveryRun) -> DeadLetterQuerySet:
 def _open(run: RecoveryRun, now: datetime) -> None:
     """Open a gate, and end the backoff of its letters."""
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
-    if run.is_by_policy:
-        delayed = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
-        delayed = delayed.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
-        letter_ids = list(delayed.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_ADVANCED])
-        apply_policies(letter_ids)
-        decisions = decide(letter_ids, now=now)
-        run.refresh_from_db()
-        add_letters(run, {pk: row for pk, row in decisions.items() if row.run_id == run.pk and row.is_due(now)})
-        duplicates.skip_older_periodic(run)  # Some may have joined while the canary was running.
-    else:
-        update_items(run)
+    delayed = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
+    delayed = delayed.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
+    letter_ids = list(delayed.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_ADVANCED])
+    apply_policies(letter_ids)
+    decisions = decide(letter_ids, now=now)
+    run.refresh_from_db()
+    add_letters(run, {pk: row for pk, row in decisions.items() if row.run_id == run.pk and row.is_due(now)})
+    duplicates.skip_older_periodic(run)  # Some may have joined while the canary was running.
     if _has_letters_to_send(run):
         _record(run, "run_continue", canaries=run.canary_count)
 
@@ -357,23 +303,19 @@ def _open(run: RecoveryRun, now: datetime) -> None:
 def get_next_canary_time(run: RecoveryRun, plan: Plan, now: datetime) -> datetime | None:
     """Return when a closed gate sends its next canary, or None if no letter could be sent then. Needs no lock."""
     next_at = run.next_canary_at or run.waiting_since or now
-    if run.wait_ends_at and max(next_at, now) >= run.wait_ends_at:
-        return None
     return next_at if _select_candidates(run, plan, max(next_at, now)).exists() else None
 
 
 def _select_candidates(run: RecoveryRun, plan: Plan, now: datetime) -> QuerySet[RecoveryItem]:
     items = store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM, sends_left__isnull=False)
     # A task that waits for its ETA would not show whether the error has cleared.
-    return items if plan.ignore_eta else items.exclude(delayed_until__gt=now)
+    return items.exclude(delayed_until__gt=now)
 
 
 def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     if not lock_calls():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
-    if not run.is_by_policy and plan.duplicates != Duplicates.CONCURRENT and store.skip_unconfirmed_calls(run):
-        return True
     items = _select_candidates(run, plan, now)
     # If the error has already cleared, the oldest letter keeps the run in order. After that, bad letters are often
     # adjacent, and must not keep the gate closed.
@@ -382,11 +324,11 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     )
     candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
     if not candidates:
-        return _handle_no_canary(run, plan, now)
+        store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)  # The search may have read every item.
+        return bool(store.skip_rejected_items(run.pk, plan))
 
-    send_batch = patching.send_batch if run.patch else store.send_batch
     for item_id in candidates:
-        sent_by_source, skipped = send_batch(run, plan, [item_id])
+        sent_by_source, skipped = store.send_batch(run, plan, [item_id])
         if sent_by_source:
             store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL, canary_count=F("canary_count") + 1)
             wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
@@ -397,24 +339,6 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
             return False
     store.skip_rejected_items(run.pk, plan)  # Probably the whole group has been held.
     return True
-
-
-def _handle_no_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
-    """Skip the items that can never be a canary. Return False if there are none."""
-    if not run.is_by_policy and _skip_blocked_items(run):
-        return True
-    store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)  # The search may have read every item.
-    return bool(store.skip_rejected_items(run.pk, plan))
-
-
-def _skip_blocked_items(run: RecoveryRun) -> int:
-    """Skip a batch of a manual run's items if all are behind letters that it will not send. Return their number."""
-    waiting = run.items.filter(state=ItemState.WAITING)
-    has_sent_items = run.items.filter(state=ItemState.SENT).exists()
-    if has_sent_items or _has_returning_items(run) or waiting.filter(store.IS_FIRST_IN_STREAM).exists():
-        return 0
-    batch = RecoveryItem.objects.filter(pk__in=list(waiting.values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE]))
-    return batch.update(state=ItemState.SKIPPED, reason=Decision.STREAM_BLOCKED.value, ended_at=Now(), sends_left=None)
 
 
 def _record(run: RecoveryRun, action: str, **values: object) -> None:

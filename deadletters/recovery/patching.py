@@ -146,7 +146,7 @@ def _edit_and_send(
         raise PatchMismatch(ItemReason.LOCKED if exists else ItemReason.GONE)
 
     # A letter that changed after the snapshot is rejected below, with a more specific reason. An item that waits again
-    # after an outage was edited when it was first sent.
+    # after a pause was edited when it was first sent.
     if item.sent_at is None and (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
         result, encoded = _apply(patch, letter, payload, versions.get_parameters(letter.pk))

@@ -12,9 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.base.exceptions import field_error
-from deadletters.conf import MAX_WAIT_SECONDS, conf
 from deadletters.models import RecoveryRun
-from deadletters.models.recovery import DEFAULT_LIMIT
 from deadletters.recovery.progress import format_duration
 
 MAX_CANARY = 1_000
@@ -22,6 +20,9 @@ MAX_RAMP = 1_000.0
 MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
+WAIT_REMOVED = gettext_lazy(
+    "Removed, because a run sends each letter once. To send letters again, add a recovery policy."
+)
 
 
 class Duplicates(models.TextChoices):
@@ -45,7 +46,6 @@ class Plan:
         stop_failures: Minimum number of failures for an automatic stop, or None to never stop.
         stop_share: Minimum failure rate, from 0 to 1, for an automatic stop.
         deadline_seconds: Time after which a sent item without an outcome times out.
-        wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.gate`.
         duplicates: A value of `Duplicates`.
         ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
@@ -65,7 +65,6 @@ class Plan:
     stop_failures: int | None = 10
     stop_share: float = 0.2
     deadline_seconds: int = 3600
-    wait_seconds: int = 0
     duplicates: str = Duplicates.SEQUENTIAL.value
     ignore_eta: bool = False
     include_held: bool = False
@@ -88,7 +87,6 @@ class Plan:
         if not (_is_number(self.stop_share) and 0 < self.stop_share <= 1):
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
-        _validate_integer("wait_seconds", self.wait_seconds, 0, MAX_WAIT_SECONDS)
         self._validate_letter_options()
         if self.starts_at is not None and self.starts_at.tzinfo is None:
             raise field_error("starts_at", _("must include a time zone"))
@@ -113,11 +111,6 @@ class Plan:
         except ValueError:
             raise field_error("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None
         return cls(**{**values, "starts_at": starts_at})
-
-    @classmethod
-    def for_waiting(cls) -> Self:
-        """Return the default plan of a manual run that waits for the error to clear."""
-        return cls(wait_seconds=math.ceil(conf().wait_seconds))
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self) | {"starts_at": self.starts_at.isoformat() if self.starts_at else None}
@@ -144,11 +137,7 @@ class Plan:
 
     def describe(self) -> str:
         """Return a translated one-line summary."""
-        if self.wait_seconds:
-            duration = format_duration(self.wait_seconds)
-            text = _("wait up to %(duration)s for the error to clear, sending each letter at most %(limit)s times")
-            parts = [text % {"duration": duration, "limit": DEFAULT_LIMIT}]
-        elif self.canary:
+        if self.canary:
             parts = [ngettext("%(count)s canary", "%(count)s canaries", self.canary) % {"count": f"{self.canary:,}"}]
         else:
             parts = [_("no canary")]
@@ -159,8 +148,6 @@ class Plan:
         parts.append(_("at most %(count)s at a time") % {"count": f"{self.in_flight:,}"})
         if self.stop_failures:
             rule = _("stop after %(count)s failures if the failure rate reaches %(rate)s")
-            if self.wait_seconds:
-                rule = _("wait again after %(count)s failures if the failure rate reaches %(rate)s")
             parts.append(rule % {"count": f"{self.stop_failures:,}", "rate": f"{self.stop_share:.0%}"})
         else:
             parts.append(_("no automatic stop"))

@@ -103,7 +103,7 @@ def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
     """Return the policies' run for a group and source, and start one if there is none. Return None if it is busy."""
     try:
         with statement_timeout(RUN_LOCK_SECONDS):
-            runs = RecoveryRun.objects.select_for_update().filter(kind=RunKind.SCHEDULE, has_gate=True)
+            runs = RecoveryRun.objects.select_for_update().filter(has_gate=True)
             latest = runs.filter(group_id=group_id, sources=[source]).order_by("-created_at").first()
     except DatabaseError as error:
         if not is_timeout(error):

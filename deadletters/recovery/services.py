@@ -32,13 +32,14 @@ from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
 from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import StopReason
-from deadletters.recovery import gate, snapshot, store
+from deadletters.recovery import snapshot, store
 from deadletters.recovery.dispatcher import continue_stopping, dispatch_run, end_canary
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.recovery.window import ItemCounts
 from deadletters.triage.letters.queries import listing
+from queues.core.sources import BROKER, INBOX, PERSPECTIVES
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
@@ -250,8 +251,8 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     """Let a run continue without what it is waiting for: its start time, the observation of its canary, or outcomes.
 
     Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
-    such canaries, and the run never passes its canary because of them. A run that waits for an error to clear sends its
-    next canary, if a letter is due. Canaries that may not return still pause the run.
+    such canaries, and the run never passes its canary because of them. A policy's run sends its next canary,
+    if a letter is due. Canaries that may not return still pause the run.
 
     `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
     """
@@ -296,7 +297,9 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
 def describe_unconfirmed_calls(run: RecoveryRun) -> str:
     """Name the sources in which nothing would confirm the success of a run's calls, or return "" if there are none."""
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
-    letters = DeadLetter.objects.filter(pk__in=calls, source_table__in=gate.find_unconfirmed_sources(run))
+    with_receipts = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
+    unconfirmed = set(run.sources or ()) - with_receipts - {INBOX, BROKER, PERSPECTIVES}
+    letters = DeadLetter.objects.filter(pk__in=calls, source_table__in=unconfirmed)
     sources = sorted(letters.values_list("source_table", flat=True).order_by().distinct())
     return describe_sources(sources) if sources else ""
 
@@ -371,8 +374,6 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
         letters = DeadLetter.objects.filter(pk__in=waiting.values("dead_letter_id"))
         if set(with_workers).isdisjoint(run.sources or ()) and not letters.filter(is_celery_task).exists():
             raise field_error("accept_logged_errors", _("applies only to letters whose workers report logged errors"))
-    if plan.wait_seconds and (refusal := gate.explain_refusal(run)):
-        raise field_error("wait_seconds", refusal)
 
 
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:

@@ -102,8 +102,9 @@ UPDATE deadletters_recovery_items i
            SELECT l.cycle, l.row_version, deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
             WHERE l.dead_letter_id = i.dead_letter_id),
        sends_left = (%(counts)s::jsonb ->> i.dead_letter_id::text)::integer,
-       position = CASE WHEN i.sent_at IS NULL THEN i.position
-                       ELSE deadletters_get_return_position(i.position, i.stream_id) END,
+       -- A failed item follows all untried ones, so that a few bad letters cannot close the gate each time.
+       position = CASE WHEN i.sent_at IS NULL OR i.stream_id IS NOT NULL THEN i.position
+                       ELSE i.position | %(tried)s::bigint END,
        state = 'waiting', reason = '', reason_params = NULL, deadline_at = NULL, delayed_until = NULL, ended_at = NULL
  WHERE i.dead_letter_id = ANY (%(letters)s::uuid[]) AND (i.run_id = %(run)s AND i.state <> 'sent') IS TRUE
 """
@@ -183,7 +184,7 @@ def add_letters(run: RecoveryRun, sends_left: Mapping[UUID, int]) -> None:
         count, _ = _insert_items(run, Letters(ids=list(new_ids)), after=last)
         store.update_run(run.pk, snapshot_at=Now(), snapshot_size=Coalesce("snapshot_size", 0) + count)
     counts = json.dumps({str(letter_id): count for letter_id, count in sends_left.items()})
-    execute(_WAIT_AGAIN_SQL, {"run": run.pk, "letters": list(sends_left), "counts": counts})
+    execute(_WAIT_AGAIN_SQL, {"run": run.pk, "letters": list(sends_left), "counts": counts, "tried": TRIED_POSITION})
 
 
 def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object) -> None:

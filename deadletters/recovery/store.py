@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import BooleanField, DateTimeField, Exists, F, Func, OuterRef, Q, QuerySet, TextField
+from django.db.models import BooleanField, Exists, F, Func, OuterRef, Q, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
@@ -35,8 +35,6 @@ IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
     )
 )
 """Matches the items whose letter has no earlier one in its stream that is open or held."""
-RETURN_TIME = Func("pk", Now(), function="deadletters_get_return_time", output_field=DateTimeField())
-"""When a manual run with a gate sends a failed item again, or NULL."""
 
 _MARK_CANARIES_SQL = f"""
 WITH waiting AS (

@@ -121,7 +121,6 @@ def _get_gate_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: dateti
     return Wait(
         kind=WaitKind.ERROR,
         since=since,
-        until=run.wait_ends_at,
         count=in_flight.count if in_flight else 0,
         letter_ids=in_flight.letter_ids if in_flight else (),
         next_send_at=next_send_at,

@@ -47,10 +47,10 @@ def create_crowded_group():
         group_id=group.pk,
         sources=[letters[0].source_table],
         started_at=now,
+        kind="schedule",
         has_gate=True,
         waiting_since=now,
         next_canary_at=now + timedelta(hours=1),
-        wait_ends_at=now + timedelta(days=1),
     )
     return group
 

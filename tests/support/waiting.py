@@ -16,14 +16,11 @@ from deadletters.models import (
     RecoveryToken,
 )
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.plan import Plan
 from queues.core.sources import INBOX, SOURCES
-from queues.store.controls import database_now
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.scheduling import scan
 
-WAITING_PLAN = Plan(wait_seconds=24 * 3600)
 MINUTE = timedelta(minutes=1)
 
 _ORIGIN_SQL = """
@@ -48,16 +45,6 @@ def settle() -> None:
     dispatch_runs(AMPLE_SECONDS)
     while any(drain(source).messages for source in SOURCES):
         dispatch_runs(AMPLE_SECONDS)
-
-
-def skip_to_next_canary(run: RecoveryRun) -> timedelta:
-    """Let the time until a run's next canary pass, settle, and refresh the run. Return that time."""
-    run.refresh_from_db()
-    duration = max(run.next_canary_at - database_now(), timedelta()) if run.next_canary_at else timedelta()
-    pass_time(duration)
-    settle()
-    run.refresh_from_db()
-    return duration
 
 
 def create_policy(**fields: Any) -> RecoveryPolicy:

@@ -23,7 +23,6 @@ from deadletters.models import DeadLetter, Decision, Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, FailureKind
-from deadletters.models.recovery import DEFAULT_FIRST_DELAY_SECONDS, DEFAULT_LIMIT, TRIED_POSITION
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -116,13 +115,10 @@ CONSTANTS = {
     "max_handler_recoveries": str(rules.MAX_HANDLER_RECOVERIES),
     "max_delay_seconds": f"{rules.MAX_DELAY.total_seconds():g}",
     "max_wait": f"interval '{rules.MAX_WAIT.total_seconds():g} seconds'",
-    "default_first_delay_seconds": str(DEFAULT_FIRST_DELAY_SECONDS),
-    "default_limit": str(DEFAULT_LIMIT),
     "ordinary_causes": _render_values(rules.ORDINARY_CAUSES),
     "decision_kinds": f"{_render_values([json.dumps({each: each.kind for each in Decision})])}::jsonb",
     "item_transitions": f"ARRAY[{_render_values(_ITEM_TRANSITIONS)}]",
     "queue_position": QUEUE_POSITION_SQL,
-    "tried_position": str(TRIED_POSITION),
 }
 
 _WORK_COLUMNS = [

@@ -1,12 +1,12 @@
 """Options that several subcommands share, and the functions that read them."""
 
-from argparse import ArgumentParser, ArgumentTypeError, Namespace
-from typing import TypeVar
+from argparse import SUPPRESS, ArgumentParser, ArgumentTypeError, Namespace
+from typing import NoReturn, TypeVar
 from uuid import UUID
 
 from deadletters.base.filters import LetterFilter, ListFilter
 from deadletters.management.subcommands.base import UsageError, parse_non_empty
-from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.recovery.plan import WAIT_REMOVED, Duplicates, Plan
 
 FilterT = TypeVar("FilterT", bound=ListFilter)
 
@@ -18,7 +18,6 @@ _PLAN_OPTIONS = (
     "stop_failures",
     "stop_share",
     "deadline_seconds",
-    "wait_seconds",
     "duplicates",
     "ignore_eta",
     "include_held",
@@ -123,11 +122,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument(
         "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
     )
-    group.add_argument(
-        "--wait-seconds",
-        type=int,
-        help="time to wait for the error to clear, trying one letter a minute (default: 0)",
-    )
+    group.add_argument("--wait-seconds", type=_refuse_wait, help=SUPPRESS)
     group.add_argument(
         "--duplicates",
         choices=Duplicates.values,
@@ -180,3 +175,7 @@ def _parse_failure_count(text: str) -> int | str:
         return text if text == "never" else int(text)
     except ValueError as exc:
         raise ArgumentTypeError("must be a number or 'never'") from exc
+
+
+def _refuse_wait(_text: str) -> NoReturn:
+    raise ArgumentTypeError(str(WAIT_REMOVED))

@@ -69,7 +69,7 @@ RUN = Shape(
     pause_reason=Text(help_text="Set while the run has paused itself, and waits to be resumed or stopped."),
     pause_message=Text(),
     is_by_policy=Boolean(help_text="Policies add its letters, and it tries one a minute until one succeeds."),
-    plan=Dict(Field(null=True), help_text="In a run that waits for an error to clear, `canary` is the first window."),
+    plan=Dict(Field(null=True), help_text="In a policy's run, `canary` is the first window."),
     destination=Masked(help_text="The queue that an operator chose for its letters, if any."),
     group_id=Id(null=True),
     build=Text("generation", null=True),

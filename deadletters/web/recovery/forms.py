@@ -10,10 +10,8 @@ from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.payloads.patches import Patch
 from deadletters.models import RecoveryRun
-from deadletters.models.recovery import DEFAULT_LIMIT
-from deadletters.recovery import gate, plan
+from deadletters.recovery import plan
 from deadletters.recovery.plan import Duplicates, Plan
-from deadletters.recovery.progress import format_duration
 from deadletters.web.common.forms import NoteCheckingForm, VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
@@ -28,16 +26,11 @@ PRESET_LABELS = {
     "standard": _("Standard"),
     "careful": _("Careful"),
     "fast": _("Fast"),
-    "wait": _("When the error clears"),
 }
 PRESET_DESCRIPTIONS = {
     "standard": _("Try 5 letters first, then send more as they are recovered. Stop if too many fail."),
     "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
-    "wait": _(
-        "Try 1 letter a minute, for up to %(duration)s. When one is recovered, the others follow. "
-        "Each is sent at most %(limit)s times."
-    ),
 }
 
 
@@ -136,7 +129,6 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         connectors = load_all_connectors()
         self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
         self.is_routable = len(sources) == 1 and sources[0] in connectors and connectors[sources[0]].supports_edits
-        self.wait_refusal = gate.explain_refusal(run)
         self.fields["count"].initial = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
             label = _("Type %(count)s to confirm the number of letters") % {"count": letter_count}
@@ -145,14 +137,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     @property
     def presets(self) -> list[tuple[Any, str]]:
         """(radio button, description) for each preset."""
-        values = {"duration": format_duration(Plan.for_waiting().wait_seconds), "limit": DEFAULT_LIMIT}
-        presets = []
-        for radio in self["preset"]:
-            description = PRESET_DESCRIPTIONS[radio.data["value"]] % values
-            if radio.data["value"] == "wait" and self.wait_refusal:
-                radio.data["attrs"]["disabled"], description = True, self.wait_refusal
-            presets.append((radio, description))
-        return presets
+        return [(radio, str(PRESET_DESCRIPTIONS[radio.data["value"]])) for radio in self["preset"]]
 
     @property
     def advanced_fields(self) -> list[forms.BoundField]:
@@ -173,7 +158,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         if "deadline_minutes" in overrides:
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
         overrides["duplicates"] = self.cleaned_data["duplicates"] or Duplicates.SEQUENTIAL.value
-        preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
+        preset = PRESETS[self.cleaned_data["preset"] or "standard"]
         choices = {
             name: self.cleaned_data[name]
             for name in ("ignore_eta", "include_held", "skip_warned", "accept_logged_errors", "by_name", "by_position")

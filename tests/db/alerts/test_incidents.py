@@ -669,7 +669,7 @@ def test_incidents_for_which_a_check_has_no_time_are_announced_once_by_the_next(
     assert [len(check()) for _ in range(3)] == [1, 1, 0]
 
 
-@pytest.mark.parametrize(("reason", "expected"), [("too_many_failures", 0), ("error_did_not_clear", 1)])
+@pytest.mark.parametrize(("reason", "expected"), [("too_many_failures", 0), ("dispatch_failed", 1)])
 def test_stopped_run_is_not_announced_if_its_policy_continues(reason, expected):
     create_run(kind=RunKind.SCHEDULE, state=RunState.STOPPED, finished_at=timezone.now(), stop_reason=reason)
 

@@ -55,10 +55,9 @@ def prepare_run(user):
     return run_id
 
 
-@pytest.mark.parametrize("plan", [Plan(), Plan(wait_seconds=600)], ids=["standard", "when the error clears"])
-def test_canaries_are_the_oldest_letters(memory, operator, plan):
+def test_canaries_are_the_oldest_letters(memory, operator):
     add_events(memory)
-    start_run(operator, OPEN_LETTERS, plan)
+    start_run(operator, OPEN_LETTERS, Plan())
 
     for _ in range(4):
         dispatch_runs(AMPLE_SECONDS)

@@ -11,10 +11,9 @@ from django.db import transaction
 
 from deadletters.base.filters.selection import Letters
 from deadletters.management.subcommands.base import SystemUser
-from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.triage.groups.refingerprint import update_groups
 from queues import Terminal, handles, send
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
@@ -328,14 +327,12 @@ def test_output_is_masked(fail_messages):
     assert not any("hunter2!" in output.out + output.err for output in outputs)
 
 
-def test_documented_command_waits_for_the_error_to_clear(fail_messages):
-    fail_messages(3)
-    update_groups()
-    run("recover", "--all", "--group", str(FailureGroup.objects.get().pk), "--wait-seconds", "86400", "--yes")
-    dispatch_runs(AMPLE_SECONDS)
+def test_option_to_wait_for_an_error_is_refused_in_favour_of_a_policy():
+    result = run("recover", "--everything", "--wait-seconds", "86400", "--yes")
 
-    waiting = RecoveryRun.objects.get()
-    assert (waiting.is_waiting_for_canary, waiting.canary_count) == (True, 1)
+    assert result.code == 1
+    assert "policy" in result.err
+    assert not RecoveryRun.objects.exists()
 
 
 @pytest.mark.parametrize("decision", ["hold", "give-up"])

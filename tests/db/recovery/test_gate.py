@@ -1,6 +1,5 @@
-"""The gate of a run that waits for an error to clear. `test_outages.py` covers a policy's schedule."""
+"""The gate of a policy's run. `test_outages.py` covers the policy's schedule."""
 
-from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -10,9 +9,8 @@ from django.utils import timezone
 from deadletters.conf import conf
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.receipts import confirm_recovery
-from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.policies.apply import process_updates
-from deadletters.lifecycle.rules import HELD, OPEN, RECOVERED, REDELIVERED
+from deadletters.lifecycle.rules import HELD, RECOVERED, REDELIVERED
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -23,7 +21,6 @@ from deadletters.models import (
     RecoveryRun,
     RunState,
 )
-from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import services
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.triage.groups.merging import merge_groups
@@ -37,23 +34,20 @@ from tests.support.factories import create_letter, create_run
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy
 from tests.support.protocol import acknowledgement
 from tests.support.rows import move_with_sql
-from tests.support.runs import ALL_LETTERS, OrderHandler, dead_letter_messages, drain_inbox, item_counts, start_run
+from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, item_counts
 from tests.support.sources import DESTINATION, QUEUES, create_driver
-from tests.support.waiting import MINUTE, WAITING_PLAN, create_policy, pass_time, run_schedule, settle
+from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
 
 pytestmark = pytest.mark.django_db
 
 
-@pytest.fixture(params=["operator", "policy"])
-def start_waiting(request, operator, shop):
+@pytest.fixture
+def start_waiting(shop):
     """Return a function that starts a run for all letters, lets its first canary fail, and returns the run."""
-    if request.param == "policy":
-        create_policy()
+    create_policy()
 
     def start():
         shop.payloads.clear()
-        if request.param == "operator":
-            start_run(operator, plan=WAITING_PLAN)
         run_schedule(after=MINUTE)
         return RecoveryRun.objects.get()
 
@@ -95,19 +89,6 @@ def test_run_tries_another_letter_each_minute_and_recovers_all_when_the_error_cl
     assert OperatorAction.objects.filter(run_id=run.pk, action="run_continue").count() == 1
 
 
-def test_manual_wait_ends_with_a_reason_and_loses_nothing(shop, operator):
-    dead_letter_messages(3)
-    start_run(operator, plan=WAITING_PLAN)
-    settle()
-
-    pass_time(timedelta(days=1))
-    settle()
-
-    assert RecoveryRun.objects.get().state == RunState.STOPPED
-    assert RecoveryRun.objects.get().stop_reason == StopReason.ERROR_DID_NOT_CLEAR
-    assert count_letters(OPEN) == 3
-
-
 def test_gate_closes_if_the_error_returns_after_many_successes(shop, start_waiting):
     dead_letter_messages(100)
     start_waiting()
@@ -136,36 +117,23 @@ def test_only_the_first_letter_of_a_stream_is_a_canary(shop, start_waiting):
     assert count_letters(RECOVERED) == 5
 
 
-def test_blocked_stream_keeps_its_order_if_the_error_returns(handlers, operator):
+def test_blocked_stream_keeps_its_order_if_the_error_returns(handlers):
+    create_policy()
     shop = OrderHandler(after_death="hold")
     fail_messages(["a1"], "a")
     for payload in ("a2", "a3"):
-        move_with_sql(send("test.N", payload, stream="a").message_id)
+        move_with_sql(send("test.N", payload, stream="a").message_id, cause="attempts_exhausted")
     fail_messages(["other"])
-    run_id = start_run(operator, plan=replace(WAITING_PLAN, stop_failures=1))
     shop.fix("a1")
     run_for_minutes(3)
     assert count_letters(RECOVERED) == 1
 
     shop.fix()
-    run_schedule(after=10 * MINUTE)
+    for _ in range(3):
+        run_schedule(after=10 * MINUTE)
 
     assert shop.payloads == ["a1", "a2", "a3"]
-    assert item_counts(run_id) == {"recovered": 4}
-
-
-def test_run_ends_if_the_letter_that_blocks_a_stream_has_left_it(handlers, lead):
-    shop = OrderHandler(after_death="hold")
-    fail_messages(["a1"], "a")
-    move_with_sql(send("test.N", "a2", stream="a").message_id)
-    start_run(lead, plan=WAITING_PLAN)
-    settle()
-
-    recover(dead_letter_id=get_letter_id("a1"), user=lead)
-    run_for_minutes(2)
-
-    assert "a2" not in shop.payloads
-    assert RecoveryRun.objects.get().has_ended
+    assert count_letters(RECOVERED) == 4
 
 
 def test_canary_with_another_error_is_sent_again_unless_that_is_terminal(shop, start_waiting):
@@ -191,19 +159,6 @@ def test_no_canary_is_sent_from_a_held_group(shop, start_waiting):
 
     assert shop.payloads == []
     assert RecoveryRun.objects.get().state == RunState.FINISHED
-
-
-def test_patch_is_applied_once_to_a_letter_that_is_sent_twice(shop, lead):
-    fail_messages([{"tags": []}])
-    run_id = services.prepare(user=lead, scope=ALL_LETTERS)
-    services.set_patch(user=lead, run_id=run_id, patch=Patch('[{"op": "add", "path": "/tags/-", "value": "x"}]'))
-    services.start(user=lead, run_id=run_id, plan=WAITING_PLAN)
-    settle()
-    shop.fix()
-
-    run_schedule(after=2 * MINUTE)
-
-    assert shop.payloads == [{"tags": ["x"]}]
 
 
 def test_operator_can_send_the_next_canary_now(shop, start_waiting, operator):
@@ -341,18 +296,18 @@ def test_source_with_receipts_opens_its_gate_only_after_one(settings):
     assert len(connector.redelivered) == 5
 
 
-def test_imported_letter_stays_first_in_its_stream_if_the_error_returns(settings, operator):
+def test_imported_letter_stays_first_in_its_stream_if_the_error_returns(settings):
     connector = configure_memory_connector(settings, {"RECEIPTS": True})
+    create_policy(source="memory")
     for body in (b"1", b"2", b"3"):
         connector.add(stream="a", body=body)
-    start_run(operator, plan=replace(WAITING_PLAN, canary=1, stop_failures=1))
-    settle()
+    run_schedule(after=MINUTE)
     confirm_recovery(connector.redelivered[0].token)
     settle()
     connector.fail_again(connector.redelivered[1])
     settle()
 
-    run_schedule(after=2 * MINUTE)
+    run_schedule(after=5 * MINUTE)
 
     assert [message.body for message in connector.redelivered] == [b"1", b"2", b"2"]
 

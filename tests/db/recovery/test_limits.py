@@ -11,7 +11,6 @@ from deadletters.base.filters.selection import Letters
 from deadletters.contents.errors.fingerprints import CUSTOM_KEY
 from deadletters.lifecycle.rules import HELD
 from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryRun, SourceWorker
-from deadletters.models.recovery import DEFAULT_LIMIT
 from deadletters.recovery import builds
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters.services import change_letter, recover
@@ -21,7 +20,7 @@ from tests.support.failing_tasks import DIED, LOGGED, RAISED, ShopWorker, add_po
 from tests.support.protocol import acknowledgement, retry
 from tests.support.runs import SINGLE_BATCH, dead_letter_messages, start_run
 from tests.support.scheduling import refreshed
-from tests.support.waiting import MINUTE, WAITING_PLAN, create_policy, run_schedule
+from tests.support.waiting import MINUTE, create_policy, run_schedule
 
 pytestmark = pytest.mark.django_db
 
@@ -116,15 +115,12 @@ def test_message_that_returns_without_its_token_neither_loops_nor_opens_the_gate
     assert not RecoveryRun.objects.exclude(opened_at=None).exists()
 
 
-def test_manual_run_that_waits_has_the_default_limit(worker, operator):
+def test_manual_run_sends_a_letter_once(worker, operator):
     letter = worker.fail_task()
-    start_run(operator, Letters(ids=[letter.pk]), WAITING_PLAN)
+    start_run(operator, Letters(ids=[letter.pk]))
 
-    sends = worker.work(RAISED)
-    for _ in range(DEFAULT_LIMIT):
-        sends += worker.work(RAISED, after=LONGEST_DELAY)
-
-    assert len(sends) == DEFAULT_LIMIT
+    assert worker.work(RAISED) == ["a"]
+    assert worker.work(RAISED, after=LONGEST_DELAY) == []
     assert RecoveryRun.objects.get().has_ended
     assert get_decision().needs_person
 

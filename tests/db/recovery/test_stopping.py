@@ -20,7 +20,7 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy, get_decision
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, dead_letter_messages, drain_inbox, item_counts
 from tests.support.scheduling import scan
-from tests.support.waiting import MINUTE, WAITING_PLAN, create_policy, pass_time, run_schedule, settle
+from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
 
 pytestmark = pytest.mark.django_db
 
@@ -162,9 +162,8 @@ def test_stopping_automation_leaves_the_recovery_of_a_person(shop, operator):
     assert DeadLetter.objects.get().recovery_status == RECOVERING
 
 
-@pytest.mark.parametrize("plan", [SINGLE_BATCH, WAITING_PLAN], ids=["at once", "waiting"])
 @pytest.mark.parametrize("is_patched", [False, True])
-def test_paused_manual_run_sends_each_letter_once_after_resume(shop, lead, plan, is_patched):
+def test_paused_manual_run_sends_each_letter_once_after_resume(shop, lead, is_patched):
     for _ in range(3):
         send("test.N", {"tags": []})
     drain_inbox()
@@ -172,7 +171,7 @@ def test_paused_manual_run_sends_each_letter_once_after_resume(shop, lead, plan,
     run_id = services.prepare(user=lead, scope=ALL_LETTERS)
     if is_patched:
         services.set_patch(user=lead, run_id=run_id, patch=Patch('[{"op": "add", "path": "/tags/-", "value": "x"}]'))
-    services.start(user=lead, run_id=run_id, plan=plan)
+    services.start(user=lead, run_id=run_id, plan=SINGLE_BATCH)
     dispatch_runs(AMPLE_SECONDS)
 
     services.pause(user=lead, run_id=run_id)

@@ -247,10 +247,12 @@ def test_letter_continues_where_it_was(upgrade, name, decision, sends):
     assert upgrade.host.query(statement, [name]) == [(decision, sends)]
 
 
-def test_manual_run_takes_back_only_the_letter_that_the_outage_had_failed(upgrade):
-    statement = "SELECT item_id FROM deadletters_recovery_items WHERE run_id = %s AND state IN ('waiting', 'sent')"
+def test_manual_run_that_waited_is_stopped_and_sends_nothing(upgrade):
+    run = "SELECT state, stop_reason FROM deadletters_recovery_runs WHERE run_id = %s"
+    items = "SELECT item_id FROM deadletters_recovery_items WHERE run_id = %s AND state IN ('waiting', 'sent')"
 
-    assert upgrade.host.query(statement, [get_id("manual wait")]) == [(get_id("failed again"),)]
+    assert upgrade.host.query(run, [get_id("manual wait")]) == [("stopped", "pace_removed")]
+    assert upgrade.host.query(items, [get_id("manual wait")]) == []
 
 
 def test_send_in_flight_is_counted_so_that_it_can_be_taken_back(upgrade):

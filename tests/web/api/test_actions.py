@@ -11,9 +11,7 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.models import IdempotencyKey, ItemState, OperatorAction, RecoveryRun, RecoveryStatus, RunState
-from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support.api import ROOT, APIClient, get_invalid_fields
-from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_run
 from tests.support.runs import drain_inbox
 from tests.support.workers import database_url
@@ -210,11 +208,11 @@ def test_cleanup_deletes_only_expired_keys(api):
     assert IdempotencyKey.objects.get().created_at > timezone.now() - timedelta(hours=1)
 
 
-def test_run_can_wait_for_the_error_to_clear(api, letter):
+def test_run_that_would_wait_is_refused_in_favour_of_a_policy(api, letter):
     run_id = api.post("runs/", OPEN_LETTERS).json()["run_id"]
-    assert api.post(f"runs/{run_id}/start/", {"plan": {"wait_seconds": -1}}).status_code == 422
-    assert api.post(f"runs/{run_id}/start/", {"plan": {"wait_seconds": 60}}).status_code == 200
-    dispatch_runs(AMPLE_SECONDS)
 
-    run = api.get(f"runs/{run_id}/").json()
-    assert (run["probes"], run["waiting_for"]["dead_letter_ids"]) == (1, [str(letter.pk)])
+    response = api.post(f"runs/{run_id}/start/", {"plan": {"wait_seconds": 60}})
+
+    assert response.status_code == 422
+    assert "policy" in response.content.decode()
+    assert api.get(f"runs/{run_id}/").json()["starts_at"] is None

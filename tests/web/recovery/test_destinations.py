@@ -15,7 +15,6 @@ from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.lifecycle.policies.decisions import apply_policies, decide
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
-from deadletters.recovery import gate
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.triage.groups.refingerprint import update_groups
@@ -280,7 +279,6 @@ def test_policy_leaves_a_letter_to_a_person_if_it_may_not_return_from_its_destin
 def test_letter_may_not_return_from_the_destination_of_its_run(configure, lea, destination, codes):
     run_id = runs.prepare(user=lea, scope=Letters(ids=[add_letter("orders").pk]), destination=destination)
     dispatch_runs(AMPLE_SECONDS)
-    assert bool(gate.explain_refusal(RecoveryRun.objects.get())) == bool(codes)
 
     runs.start(user=lea, run_id=run_id, plan=SINGLE_BATCH, count=1, acknowledge_warnings=True)
     dispatch_runs(AMPLE_SECONDS)

@@ -236,10 +236,9 @@ def test_giving_up_withdraws_a_task_that_waits_for_its_eta(worker, operator, sta
     assert (describe(letter), OutboxMessage.objects.count()) == (("given_up", None, ""), 0)
 
 
-@pytest.mark.parametrize("options", [{"canary": 2}, {"wait_seconds": 86_400}])
-def test_run_starts_with_a_task_that_is_due_and_keeps_calls_for_other_times(worker, start, options):
+def test_run_starts_with_a_task_that_is_due_and_keeps_calls_for_other_times(worker, start):
     letters = [fail_task(worker, eta, "same") for eta in (ETA, None, (DUE_AT + HOUR).isoformat())]
-    run = start(*letters, duplicates="newest", **options)
+    run = start(*letters, duplicates="newest", canary=2)
     (recovery,) = worker.claim()
 
     assert recovery["id"] == letters[1].origin["identity"]

@@ -200,14 +200,13 @@ def test_scheduled_runs_take_turns_and_continue_after_a_failure(worker):
     assert sorted(finish(worker, failing="ab")) == ["a", "b", "c"]
 
 
-@pytest.mark.parametrize(("plan", "kind"), [(Plan(), "same_call"), (Plan(wait_seconds=600), "error")])
-def test_a_run_waits_for_a_call_that_was_recovered_on_its_own(worker, operator, plan, kind):
+def test_a_run_waits_for_a_call_that_was_recovered_on_its_own(worker, operator):
     first, second = add(worker, "ab")
     letter_services.recover(dead_letter_id=first.pk, user=operator)
-    run_id = start_run(operator, Letters(ids=[second.pk]), plan)
+    run_id = start_run(operator, Letters(ids=[second.pk]), Plan())
 
     assert [recovery["id"] for recovery in publish(worker)] == ["a"]
-    assert get_wait(get_run(run_id)).kind == kind
+    assert get_wait(get_run(run_id)).kind == "same_call"
 
 
 def test_a_run_sends_no_call_while_another_is_choosing_its_own(worker, operator):
@@ -221,7 +220,7 @@ def test_a_run_sends_no_call_while_another_is_choosing_its_own(worker, operator)
     assert finish(worker) == ["a"]
 
 
-@pytest.mark.parametrize("plan", [Plan(), NEWEST, waiting.WAITING_PLAN])
+@pytest.mark.parametrize("plan", [Plan(), NEWEST])
 def test_the_others_stay_open_after_an_unknown_outcome(worker, operator, plan):
     add(worker, "abc")
     run_id = start_run(operator, LETTERS, plan)
@@ -241,7 +240,7 @@ def time_out(worker, operator, letter):
     timeouts.sweep()
 
 
-@pytest.mark.parametrize("plan", [Plan(), NEWEST, waiting.WAITING_PLAN])
+@pytest.mark.parametrize("plan", [Plan(), NEWEST])
 def test_another_run_skips_a_call_that_has_just_timed_out(worker, operator, plan):
     first, second = add(worker, "ab")
     time_out(worker, operator, first)
@@ -291,7 +290,7 @@ def test_a_letter_is_not_recovered_on_its_own_while_a_run_sends_its_call(page, w
 
 def test_the_newest_can_be_a_slow_canary(worker, operator):
     add(worker, "ab")
-    start_run(operator, LETTERS, Plan(duplicates="newest", wait_seconds=86_400))
+    start_run(operator, LETTERS, Plan(duplicates="newest"))
     (recovery,) = publish(worker)
     waiting.pass_time(timedelta(minutes=20))
     timeouts.sweep()
@@ -315,23 +314,6 @@ def test_sending_only_the_newest_is_refused_without_calls_or_receipts(page, sett
     assert get_run(run.pk).awaits_start
     assert select(response.text, "#start_duplicates_error")
     assert bool(select(page.get(run.get_absolute_url()), "[data-no-receipts]")) is is_call
-
-
-def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_send(worker, operator, monkeypatch):
-    monkeypatch.setattr("deadletters.recovery.gate.RANDOM_ORDER", "position")  # So "a" is the canary.
-    add(worker, "ab"), add(worker, "x", args=[1]), add(worker, "z", args=[2])
-    run_id = start_run(operator, LETTERS, Plan(wait_seconds=86_400, stop_failures=1))
-    worker.send(receipt(publish(worker)[0]["token"]))
-    tokens = {recovery["id"]: recovery["token"] for recovery in publish(worker)}
-    worker.send(failure(**task("x", args=[1]), token=tokens["x"]))
-    dispatch_runs(AMPLE_SECONDS)
-    triage(DeadLetter.objects.get(origin__identity="x"), "give_up")
-
-    waiting.pass_time(timedelta(hours=2))
-    timeouts.sweep()
-
-    assert finish(worker) == []
-    assert get_run(run_id).has_ended
 
 
 @pytest.mark.parametrize(("outcome", "rounds"), [("unconfirmed", []), ("refused", ["b"])])

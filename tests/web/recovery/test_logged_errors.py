@@ -7,7 +7,7 @@ from django.db.models.functions import Now
 
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Matching
-from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING, RESENT_WARNING
+from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
@@ -80,41 +80,16 @@ def test_the_next_run_sends_a_held_task_only_if_it_includes_held_letters(page, w
     assert select(preview, "#start input[name=include_held]")
 
 
-@pytest.mark.parametrize(
-    ("first", "later", "skip_warned", "sends"),
-    [
-        (OPTED_IN, OPTED_IN, False, 3),
-        ({}, OPTED_IN, False, 1),
-        (EXCEPTION, EXCEPTION, False, 3),
-        ({"error": "OSError"}, EXCEPTION, False, 1),
-        (EXCEPTION, EXCEPTION | {"error": "KeyError"}, False, 1),
-        ({}, OPTED_IN, True, 1),
-        (OPTED_IN, {**OPTED_IN, **with_warnings(RESENT_WARNING)}, False, 1),
-        ({}, NOT_OPTED_IN, False, 1),
-        (NOT_OPTED_IN, NOT_OPTED_IN, False, 1),
-    ],
-)
-def test_a_waiting_run_sends_again_only_with_acknowledged_warnings(worker, operator, first, later, skip_warned, sends):
-    worker.fail(**first)
-    start_run(operator, LETTERS, Plan(wait_seconds=3600, include_held=True, skip_warned=skip_warned))
-
-    assert sum(len(fail_recoveries(worker, **later)) for _ in range(3)) == sends
-
-
-@pytest.mark.parametrize("wait_seconds", [0, 3600])
 @pytest.mark.parametrize(("first", "later"), [({}, NOT_OPTED_IN), (EXCEPTION, EXCEPTION)])
-def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operator, wait_seconds, first, later):
+def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operator, first, later):
     worker.send(*(failure(id=name, **first) for name in "abc"))
-    run_id = start_run(operator, LETTERS, Plan(canary=1, wait_seconds=wait_seconds, accept_logged_errors=True))
+    run_id = start_run(operator, LETTERS, Plan(canary=1, accept_logged_errors=True))
 
     assert sum(len(fail_recoveries(worker, **later)) for _ in range(4)) == 3
 
     run = RecoveryRun.objects.get()
-    assert (run.state, run.canary_count, item_counts(run_id)) == (
-        RunState.FINISHED,
-        bool(wait_seconds),
-        {"redelivered": 3},
-    )
+    assert run.state == RunState.FINISHED
+    assert item_counts(run_id) == {"redelivered": 3}
     for letter in DeadLetter.objects.all():
         assert (letter.recovery_status, letter.error_text) == (RecoveryStatus.REDELIVERED, "OSError")
         assert letter.get_warnings() == later["warnings"]

@@ -1,4 +1,4 @@
-"""What the pages of runs, groups and letters say while a run waits for an error to clear."""
+"""What the pages of runs, groups and letters say while a policy's run waits for an error to clear."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -9,7 +9,6 @@ from django.utils import timezone
 from django_celery_beat.models import PeriodicTask
 
 from deadletters.base.filters.selection import Letters
-from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -18,7 +17,6 @@ from deadletters.triage.groups.refingerprint import update_groups
 from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select
 from tests.support.runs import OrderHandler, dead_letter_messages, start_run
@@ -59,42 +57,20 @@ def get_facts(response):
     return {get_text(row, "dt"): row for row in select(response, ".canary-facts > div")}
 
 
-def start_waiting(page):
-    RecoveryPolicy.objects.update(mode="manual")
-    page.post(get_url("run_create"), {"scope": "matching", "filter": "type=test.N"})
-    run = RecoveryRun.objects.get()
-    data = get_form_data(page.get(run.get_absolute_url()), START_FORM)
-    page.post(get_url("run_start", run), data | {"preset": "wait"})
-    settle()
-    return RecoveryRun.objects.get()
-
-
-def test_operator_follows_a_wait_until_the_error_clears(page, orders):
-    run = start_waiting(page)
+def test_operator_follows_a_wait_until_the_error_clears(page, orders, run):
     response = page.get(run.get_absolute_url())
     facts = get_facts(response)
     assert get_summary(page).startswith("Waiting for the error to clear")
     assert get_links(facts["Last canary"]) == [get_url("letter_detail", run.last_canary.dead_letter_id)]
     assert facts["Next canary"].time["datetime"] == run.next_canary_at.isoformat()
-    assert facts["Waits until"].time["datetime"] == run.wait_ends_at.isoformat()
-    assert "at most 10 times" in get_text(response, "#plan")
 
     orders.fix()
     page.post(get_url("run_action", run), get_form_data(response, "form.canary-now") | {"action": "end_wait"})
     settle()
-    pass_time(MINUTE)
-    settle()
+    run_schedule(after=MINUTE)
 
     assert get_summary(page).startswith("The error cleared")
     assert get_text(get_header(page), ".waiting-run summary small").startswith("3 of 3 letters")
-
-
-def test_group_says_why_a_wait_ended(page, orders):
-    start_waiting(page)
-    pass_time(timedelta(days=1))
-    settle()
-
-    assert "time to wait has ended" in get_summary(page)
 
 
 def test_group_does_not_say_that_the_error_cleared_if_letters_failed_again(page, orders):
@@ -212,11 +188,9 @@ def test_letter_leads_to_the_earlier_letter_of_its_stream(page):
     assert earlier.get_absolute_url() in get_links(response, "[data-wait=stream_blocked] a")
 
 
-def test_review_refuses_to_wait_if_neither_outcome_would_be_reported(page, settings):
-    warning = LetterWarning(WarningCode.MAY_NOT_RETURN, "It may not return.")
-    run = create_run([configure_memory_connector(settings).add(warnings=[warning])], sources=["memory"])
+def test_review_refuses_the_pace_that_waited(page):
+    run = create_run([create_letter()])
     review = page.get(run.get_absolute_url())
-    assert select(review, "input[value=wait][disabled]")
 
     response = page.post(get_url("run_start", run), get_form_data(review, START_FORM) | {"preset": "wait"})
 

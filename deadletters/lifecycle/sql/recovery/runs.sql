@@ -144,7 +144,7 @@ BEGIN
       FROM unnest(v_outgoing) AS letter(id), deadletters_get_latest_token(letter.id) t WHERE t.due_at IS NOT NULL;
 
     UPDATE deadletters_recovery_items i
-       SET state = 'sent', sent_at = p_now, is_retrying = false, sends_left = i.sends_left - 1,
+       SET state = 'sent', sent_at = p_now, is_retrying = false,
            delayed_until = (v_etas ->> i.item_id::text)::timestamptz,
            deadline_at = coalesce((v_etas ->> i.item_id::text)::timestamptz, p_now) + p_timeout
      WHERE item_id = ANY (v_sent);

@@ -49,33 +49,3 @@ CREATE FUNCTION deadletters_lock_newly_handled(
        AND (l.recovery_status = {{RecoveryStatus.PENDING}}) IS TRUE
      ORDER BY l.dead_lettered_at, l.dead_letter_id FOR UPDATE SKIP LOCKED
 $$;
-
--- Makes the failed items of a manual run wait again once they are due, with the items that were withdrawn behind them.
---
--- Returns their number. Locks: items. The caller has locked the run.
-CREATE FUNCTION deadletters_return_items(p_run uuid, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
-LANGUAGE plpgsql AS $$
-DECLARE
-    v_count integer;
-BEGIN
-    -- The letter's version is read with the checks, so a later change still keeps it from being sent.
-    UPDATE deadletters_recovery_items i
-       SET (cycle, row_version, sent_at) = (
-               SELECT l.cycle, l.row_version, coalesce(i.sent_at, l.last_recovery_at)
-                 FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
-           position = deadletters_get_return_position(i.position, i.stream_id),
-           state = 'waiting', reason = '', reason_params = NULL, deadline_at = NULL, ended_at = NULL
-     WHERE i.run_id = p_run AND i.state IN ('failed_again', 'failed_differently', 'skipped') AND i.sends_left > 0
-       AND CASE WHEN i.state <> 'skipped' THEN deadletters_get_return_time(i.item_id, p_now) <= p_now
-                WHEN i.reason = 'stream_blocked' THEN EXISTS (SELECT FROM deadletters_get_earlier_letter(i.dead_letter_id))
-                     AND NOT EXISTS (SELECT FROM deadletters_operator_actions a
-                                      WHERE a.dead_letter_id = i.dead_letter_id AND a.action = 'triage' AND a.at > i.ended_at) END;
-    GET DIAGNOSTICS v_count = ROW_COUNT;
-    RETURN v_count;
-END $$;
-
--- Returns the position of an item that has failed and waits again. It follows all untried letters, so that a few bad
--- ones cannot close the gate each time. An item with a stream keeps its place.
-CREATE FUNCTION deadletters_get_return_position(p_position bigint, p_stream uuid) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE WHEN p_stream IS NULL THEN p_position | {{tried_position}} ELSE p_position END
-$$;

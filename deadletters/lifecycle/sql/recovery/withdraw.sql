@@ -76,8 +76,7 @@ BEGIN
     UPDATE deadletters_occurrences o SET outcome = 'withdrawn', recovery_ended_at = p_now
      WHERE o.id = ANY (deadletters_latest_occurrences(v_letters)) AND o.recovery_sent_at IS NOT NULL;
     UPDATE deadletters_recovery_items
-       SET state = 'skipped', reason = p_reason, sent_at = NULL, delayed_until = NULL, ended_at = p_now,
-           sends_left = sends_left + (dead_letter_id = ANY (v_untried))::integer
+       SET state = 'skipped', reason = p_reason, sent_at = NULL, delayed_until = NULL, ended_at = p_now
      WHERE item_id = ANY (v_items) AND (state IN ('sent', 'timed_out')) IS TRUE;
 
     PERFORM deadletters_apply_event(v_letters, 'withdraw', p_now);

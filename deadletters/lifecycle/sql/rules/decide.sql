@@ -3,33 +3,6 @@
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
--- Returns when a manual run that waits for an error to clear sends a letter again, or NULL if it does not.
---
--- It does so after the same error, unless the letter has a warning that nobody has acknowledged. After another error,
--- the failure must be an ordinary one, without any warning. A person who triages the letter takes it out of the run.
-CREATE FUNCTION deadletters_get_return_time(p_item uuid, p_now timestamptz) RETURNS timestamptz
-LANGUAGE plpgsql STABLE{{by_key}} AS $$
-BEGIN
-    RETURN (
-        SELECT deadletters_get_due_at(
-                   l.dead_letter_id, coalesce(i.ended_at, p_now), {{default_first_delay_seconds}},
-                   CASE WHEN r.opened_at > i.sent_at THEN 0 ELSE {{default_limit}} - i.sends_left END)
-          FROM deadletters_recovery_items i
-          JOIN deadletters_recovery_runs r USING (run_id)
-          JOIN wh_dead_letters l ON l.dead_letter_id = i.dead_letter_id AND l.current_item_id = i.item_id
-         WHERE i.item_id = p_item AND i.sends_left > 0 AND r.kind = 'manual' AND r.finished_at IS NULL AND r.stop_reason = ''
-           AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-           AND coalesce(l.hold_reason, 'exhausted') = 'exhausted'
-           -- The item of a letter that is failing at this moment is still sent.
-           AND (i.state IN ('sent', 'failed_again')
-                OR i.state = 'failed_differently' AND deadletters_get_warning_restriction(l.dead_letter_id, p_now) IS NULL
-                   AND deadletters_get_cause(l.cause, l.failure_reason, l.source_reason) IN ({{ordinary_causes}}))
-           AND NOT EXISTS (SELECT FROM deadletters_get_warnings(l.dead_letter_id, p_now) w
-                            WHERE w.warning_class = 'wait' OR w.warning_class <> 'notice' AND (w.since < r.snapshot_at) IS NOT TRUE)
-           AND NOT EXISTS (SELECT FROM deadletters_operator_actions a
-                            WHERE a.dead_letter_id = l.dead_letter_id AND a.action = 'triage' AND a.at > i.sent_at));
-END $$;
-
 -- Returns the started run that will send a letter, apart from a policy's run; else no row. A paused one comes last.
 --
 -- decision: 'in_run', 'run_paused' or 'duplicate'. sends_at: the earliest time of the send, if that is known.
@@ -41,22 +14,18 @@ BEGIN
     RETURN QUERY
     SELECT r.run_id, r.kind,
            CASE WHEN r.state = 'paused' THEN 'run_paused' WHEN i.reason = 'duplicate' THEN 'duplicate' ELSE 'in_run' END,
-           r.pause_reason <> '', nullif(greatest(r.starts_at, r.next_canary_at, failed.returns_at, p_now), p_now)
+           r.pause_reason <> '', nullif(greatest(r.starts_at, p_now), p_now)
       FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
      CROSS JOIN LATERAL (
            SELECT * FROM deadletters_recovery_runs r
             WHERE r.run_id = i.run_id AND r.starts_at IS NOT NULL AND r.finished_at IS NULL AND r.stop_reason = ''
-              AND NOT (r.kind = 'schedule' AND r.has_gate) LIMIT 1) r
-     CROSS JOIN LATERAL (
-           SELECT CASE WHEN i.sends_left > 0 THEN deadletters_get_return_time(i.item_id, p_now) END AS returns_at OFFSET 0) failed
+              AND NOT r.has_gate LIMIT 1) r
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
      WHERE CASE
-           WHEN failed.returns_at IS NULL AND i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
+           WHEN i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
            WHEN r.kind = 'manual' THEN (
                 SELECT c.rejection IS NULL FROM deadletters_get_rejection(
-                       p_letter, CASE WHEN failed.returns_at IS NULL THEN i.cycle END,
-                       CASE WHEN failed.returns_at IS NULL THEN i.row_version END,
-                       r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
+                       p_letter, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
            WHEN r.kind = 'build_retry' THEN
                 (l.cycle, l.row_version) = (i.cycle, i.row_version) AND deadletters_is_still_wanted(p_letter, r.generation, p_now)
            ELSE (l.operator_disposition = {{Disposition.RETRY_NOW}} OR r.state = 'paused')

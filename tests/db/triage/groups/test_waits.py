@@ -13,7 +13,6 @@ from deadletters.models import (
     DeadLetter,
     Disposition,
     FailureGroup,
-    ItemState,
     RunState,
 )
 from deadletters.models.run_reasons import PauseReason
@@ -27,13 +26,6 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default"
 
 TOMORROW = timezone.now() + timedelta(days=1)
 PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)
-CLOSED_GATE = {
-    "starts_at": NOON,
-    "has_gate": True,
-    "waiting_since": NOON,
-    "next_canary_at": TOMORROW,
-    "wait_ends_at": TOMORROW,
-}
 IN_FLIGHT = [{"code": "in_flight", "text": "Queued", "since": TOMORROW.isoformat()}]
 
 
@@ -120,10 +112,9 @@ def test_missing_handler_needs_a_person_unless_the_group_is_muted():
         ),
     ],
 )
-def test_failed_canary_follows_its_run_before_the_run_takes_it_back(cause, fields, expected):
-    run = create_run(create_scheduled(), states=[ItemState.FAILED_AGAIN], **CLOSED_GATE, **fields)
-    run.items.update(sends_left=9)
-    DeadLetter.objects.update(cause=cause, current_item_id=run.items.get().pk)
+def test_unsent_letter_follows_its_run(cause, fields, expected):
+    create_run(create_scheduled(), starts_at=NOON, **fields)
+    DeadLetter.objects.update(cause=cause)
 
     assert classify() == expected
 
