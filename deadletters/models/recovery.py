@@ -347,6 +347,11 @@ class RecoveryRun(models.Model):
         """True if no person has asked for the run, so that it follows the recovery schedule."""
         return self.is_by_policy or self.kind == RunKind.BUILD_RETRY
 
+    @property
+    def offers_policy(self) -> bool:
+        """True if a person's run has stopped at its canaries, so that only a policy would keep trying."""
+        return self.kind == RunKind.MANUAL and self.stop_reason == StopReason.CANARY_FAILED
+
     @cached_property
     def last_canary(self) -> "RecoveryItem | None":
         """The item that the gate has sent last since it closed."""

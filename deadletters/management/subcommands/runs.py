@@ -166,6 +166,8 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
         f"  {run.scope_label}, by {run.actor}",
         f"  {counts or 'no letters'}",
     ]
+    if run.offers_policy:
+        lines.append("  If a service is down, a policy can keep trying. A Lead can add one on the run's page.")
     if wait:
         until = f" until {wait.until:%Y-%m-%d %H:%M:%S}" if wait.until else ""
         times = "" if wait.kind == WaitKind.SCHEDULE_DISABLED else f", since {wait.since:%Y-%m-%d %H:%M:%S}{until} UTC"

@@ -14,6 +14,7 @@ from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
@@ -28,15 +29,17 @@ from deadletters.base.filters.selection import Matching, get_scope_fingerprint, 
 from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.transitions import Cancellation
-from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
+from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.recovery import patching, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
+from deadletters.recovery.window import FAILED
 from deadletters.triage.groups.queries import filter_objects, lookup
 from deadletters.triage.letters.queries import listing, timeline
 from deadletters.triage.letters.queries.counts import count_letters
+from deadletters.triage.letters.queries.sources import get_filter_value
 from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response, invalid_request
@@ -318,6 +321,8 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
     if filters.state or not run.awaits_start:
         context |= _get_items_context(run, filters)
     context |= _get_results_context(run, progress, now)
+    if run.offers_policy:
+        context["policy_url"] = _get_policy_url(request, run)
     if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
         elapsed = (now - (run.opened_at or run.started_at)).total_seconds()
         context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
@@ -326,6 +331,21 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         if isinstance(scope, Matching):
             context |= {"new_match_count": count, "scope_query": scope.filters.query()}
     return context
+
+
+def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
+    """Return the URL of a new policy's form, filled in from a failed canary, or "" if the user could not save it."""
+    allowed = get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER)
+    canaries = run.items.filter(state__in=[*FAILED, ItemState.TIMED_OUT]).values("dead_letter_id")
+    letters = DeadLetter.objects.filter(allowed.as_filter(), pk__in=canaries)
+    letter = letters.only("source_table", "message_type", "error_fingerprint").first()
+    if letter is None:
+        return reverse("deadletters:policy_add") if allowed.covers(run.sources) else ""
+    group = lookup.get_by_fingerprint(letter.error_fingerprint or "")
+    if group is None or mask_text(letter.message_type) != letter.message_type:
+        return reverse("deadletters:policy_add")
+    query = {"group": str(group.pk), "source": get_filter_value(letter.source_table), "type": letter.message_type}
+    return reverse("deadletters:policy_add", query=query)
 
 
 def _get_items_context(run: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:

@@ -11,9 +11,10 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryRun, RunKind, RunState
 from deadletters.recovery.queries import runs
+from deadletters.triage.groups.refingerprint import update_groups
 from tests.support import shell
 from tests.support.claims import report_worker
-from tests.support.factories import NOON, create_letter, create_run
+from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.urls import get_url
 
@@ -150,6 +151,27 @@ def test_ended_run_shows_its_duration_and_stop_reason(page):
 
     assert all(text in get_text(response, "#progress [role=status]") for text in ("3 of 4", "11 s"))
     assert "3 of 4" in get_text(response, "#timeline")
+
+
+def test_run_that_stopped_at_its_canaries_offers_a_policy_for_the_failed_task(signed_in):
+    letters = [create_letter(message_type="shop.Mail"), create_letter(message_type="shop.Charge")]
+    run = create_started(AGAIN, ItemState.SKIPPED, letters=letters, state=RunState.STOPPED, stop_reason="canary_failed")
+    update_groups()
+    client = signed_in(create_user("lea", "Leads"))
+
+    (url,) = get_links(client.get(run.get_absolute_url()), "#policy-offer a")
+
+    assert get_form_data(client.get(url), "#policy-form")["message_type"] == ["shop.Mail"]
+    assert "policy" in shell.run("runs", "show", run.pk).out
+
+
+def test_offer_of_a_policy_says_whom_an_operator_can_ask(signed_in, operator):
+    run = create_started(AGAIN, state=RunState.STOPPED, stop_reason="canary_failed")
+
+    response = signed_in(operator).get(run.get_absolute_url())
+
+    assert "Lead" in get_text(response, "#policy-offer")
+    assert not select(response, "#policy-offer a")
 
 
 def test_later_matches_can_be_recovered_in_a_new_run(page):
