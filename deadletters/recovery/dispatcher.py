@@ -207,8 +207,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     if not counts.waiting:
         return _finish_run(run, counts)
     if ends_canary:
-        # Recount afterwards, because the import that ends the observation may have just brought a canary back.
-        if not _finish_observation(run, plan) or ItemCounts.load(run, plan).failed != counts.failed:
+        if not _finish_observation(run, plan):
             return False
         end_canary(run)
         return True
@@ -235,7 +234,13 @@ def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
 
 def end_canary(run: RecoveryRun) -> None:
     """Let a locked run pass a canary that has not failed, or pause the run if a failure might not have been seen."""
-    if not waits.may_hide_failure(run):
+    plan = Plan.from_json(run.plan)
+    may_hide_failure = waits.may_hide_failure(run)
+    # Count last. A canary that has just come back no longer looks unconfirmed to the checks before.
+    counts = ItemCounts.load(run, plan)
+    if not counts.ends_canary(run, plan) or counts.get_stop_reason(run, plan):
+        return
+    if not may_hide_failure:
         store.update_run(run.pk, has_passed_canary=True)
         return
     after = {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}

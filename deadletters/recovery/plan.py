@@ -1,7 +1,6 @@
 """The options of a recovery run: canary, window, rate limit and stop rule."""
 
 import math
-import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
@@ -19,6 +18,7 @@ MAX_CANARY = 1_000
 MAX_RAMP = 1_000.0
 MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
+MAX_COUNTED = 10**9
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
 WAIT_REMOVED = gettext_lazy(
     "Removed, because a run sends each letter once. To send letters again, add a recovery policy."
@@ -124,10 +124,14 @@ class Plan:
             return self.in_flight
         return min(self.canary + int((self.ramp - 1) * succeeded), self.in_flight)
 
-    def get_success_limit(self, failed: int) -> int:
-        """Return a number of successes beyond which neither the window nor the stop rule depends on their number."""
+    def get_success_limit(self) -> int:
+        """Return a number of successes beyond which the window does not depend on their number."""
         to_open_window = self.in_flight / (self.ramp - 1) if self.ramp > 1 else 0
-        return math.ceil(min(max(self.canary, to_open_window, failed / self.stop_share), sys.maxsize / 2)) + 1
+        return math.ceil(min(max(self.canary, to_open_window), MAX_COUNTED)) + 1
+
+    def get_successes_per_failure(self) -> int:
+        """Return a number of successes for each failure that keeps the stop rule from applying."""
+        return math.ceil(min(1 / self.stop_share, MAX_COUNTED))
 
     def should_stop(self, *, failed: int, completed: int, is_canary: bool) -> bool:
         """Return True if the stop rule applies. A completed canary is judged by its failure rate alone."""

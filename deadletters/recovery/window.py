@@ -19,6 +19,7 @@ from django.db.models.functions import Coalesce
 from deadletters.models import ItemState, RecoveryRun
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
+from queues.db import fetch_all
 from queues.store.controls import database_now
 
 OVERDUE_AFTER = timedelta(seconds=30)
@@ -27,7 +28,34 @@ COUNT_CACHE_SECONDS = 1.0
 
 _SUCCEEDED = (ItemState.RECOVERED, ItemState.REDELIVERED)
 FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
-_NOT_FAILURES = (ItemReason.WAIT_ENDED, ItemReason.CLAIM_LOST)
+
+# One statement, because outcomes arrive without the run's lock. Between two, an item could move to a state that has
+# been counted already, and its place in the window would seem free.
+#
+# Nearly all items are waiting or have succeeded. Counting them all would slow every step of a large run.
+_COUNTS_SQL = """
+SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
+  FROM (SELECT count(*) FILTER (WHERE state = 'sent' AND keeps_place) AS in_flight,
+               count(*) FILTER (WHERE state = 'sent' AND NOT keeps_place) AS delayed,
+               count(*) FILTER (WHERE state <> 'sent' AND is_recent AND NOT is_excused) AS failed,
+               count(*) FILTER (WHERE reason = 'claim_lost') AS lost
+          FROM deadletters_recovery_items
+         CROSS JOIN LATERAL (
+               SELECT (%(is_in_canary)s OR delayed_until IS NULL OR is_retrying) AS keeps_place,
+                      (%(opened_at)s::timestamptz IS NULL OR sent_at >= %(opened_at)s) AS is_recent,
+                      (state = 'timed_out' AND reason IN ('wait_ended', 'claim_lost')) AS is_excused) facts
+         WHERE run_id = %(run)s AND state IN ('sent', 'timed_out', 'failed_again', 'failed_differently')) totals
+ CROSS JOIN (
+       SELECT count(*) FROM (
+              SELECT FROM deadletters_recovery_items
+               WHERE run_id = %(run)s AND state = 'waiting' LIMIT %(max_waiting)s) items) waiting
+ CROSS JOIN LATERAL (
+       SELECT count(*) FROM (
+              SELECT FROM deadletters_recovery_items
+               WHERE run_id = %(run)s AND state IN ('recovered', 'redelivered')
+                 AND (%(opened_at)s::timestamptz IS NULL OR sent_at >= %(opened_at)s)
+               LIMIT %(max_succeeded)s + totals.failed * %(successes_per_failure)s) items) succeeded
+"""
 
 
 @dataclass(kw_only=True)
@@ -39,8 +67,8 @@ class ItemCounts:
         in_flight: Sent items without an outcome, excluding the delayed ones.
         delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window. A
             canary keeps its place, and so does an item that is retrying, which may be about to fail.
-        succeeded: Recovered and redelivered items that were sent since the run's `opened_at`, counted up to
-            `Plan.get_success_limit`.
+        succeeded: Recovered and redelivered items that were sent since the run's `opened_at`, counted as far as the
+            window and the stop rule depend on them.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
         lost: Items whose claim was lost. They have neither succeeded nor failed.
         overtaken: Overdue items in flight, if an item that was sent later has an outcome.
@@ -62,28 +90,24 @@ class ItemCounts:
 
     @classmethod
     def load(cls, run: RecoveryRun, plan: Plan) -> Self:
-        items = run.items.order_by()
+        params = {
+            "run": run.pk,
+            "is_in_canary": plan.is_in_canary(run),
+            "opened_at": run.opened_at,
+            "max_waiting": plan.in_flight,
+            "max_succeeded": plan.get_success_limit(),
+            "successes_per_failure": plan.get_successes_per_failure(),
+        }
+        counts = cls(**fetch_all(_COUNTS_SQL, params)[0]._asdict())
+        # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
+        if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
+            counts._count_overdue(run, plan)
+        return counts
+
+    def _count_overdue(self, run: RecoveryRun, plan: Plan) -> None:
         is_in_flight = Q(state=ItemState.SENT)
         if not plan.is_in_canary(run):
             is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
-        is_counted = Q(sent_at__gte=run.opened_at) if run.opened_at else Q()
-        is_failed = Q(state__in=FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason__in=_NOT_FAILURES)
-        totals = items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT, *FAILED]).aggregate(
-            in_flight=Count("state", filter=is_in_flight),
-            delayed=Count("state", filter=Q(state=ItemState.SENT) & ~is_in_flight),
-            failed=Count("state", filter=is_failed & is_counted),
-            lost=Count("state", filter=Q(reason=ItemReason.CLAIM_LOST)),
-        )
-        # Nearly all items are waiting or have succeeded. Counting them all would slow every step of a large run.
-        succeeded = items.filter(is_counted, state__in=_SUCCEEDED)[: plan.get_success_limit(totals["failed"])]
-        waiting = items.filter(state=ItemState.WAITING)[: plan.in_flight]
-        counts = cls(waiting=waiting.count(), succeeded=succeeded.count(), **totals)
-        # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
-        if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
-            counts._count_overdue(run, is_in_flight)
-        return counts
-
-    def _count_overdue(self, run: RecoveryRun, is_in_flight: Q) -> None:
         now = database_now()
         in_flight = run.items.filter(is_in_flight).annotate(due_at=Coalesce("delayed_until", "sent_at"))
         oldest = in_flight.aggregate(at=Min("due_at"))["at"]

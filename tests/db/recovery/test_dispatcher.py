@@ -4,6 +4,7 @@ import json
 from uuid import uuid4
 
 import pytest
+from django.db import connection
 from django.db.models import F
 
 from deadletters.audit.log import Actor
@@ -15,6 +16,7 @@ from deadletters.models import (
     Disposition,
     FailureGroup,
     GroupFingerprint,
+    ItemState,
     RecoveryItem,
     RecoveryRun,
     RecoveryStatus,
@@ -28,6 +30,7 @@ from deadletters.recovery.queries import runs
 from deadletters.recovery.window import ItemCounts
 from deadletters.triage.letters.services import recover
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.factories import create_letter, create_run
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
@@ -217,6 +220,34 @@ def test_item_counts_are_cached_between_steps(shop, other_operator, monkeypatch)
     assert len(loads) == 2
 
 
+@pytest.fixture
+def unconfirmed_run():
+    """A run whose five canaries are unconfirmed, and that has one more letter."""
+    return create_run([create_letter() for _ in range(6)], states=[ItemState.REDELIVERED] * 5, state=RunState.RUNNING)
+
+
+def test_canaries_that_fail_during_the_count_keep_their_places(unconfirmed_run):
+    def fail_canaries_after_query(execute, sql, *args):
+        result = execute(sql, *args)
+        if not sql.startswith("UPDATE"):
+            unconfirmed_run.items.filter(state=ItemState.REDELIVERED).update(state=ItemState.FAILED_AGAIN)
+        return result
+
+    with connection.execute_wrapper(fail_canaries_after_query):
+        counts = ItemCounts.load(unconfirmed_run, Plan())
+
+    assert counts.completed == 5
+    assert counts.get_capacity(unconfirmed_run, Plan()) == 0
+
+
+def test_canaries_that_fail_as_their_observation_ends_do_not_pass(unconfirmed_run):
+    unconfirmed_run.items.filter(state=ItemState.REDELIVERED).update(state=ItemState.FAILED_AGAIN)
+
+    dispatcher.end_canary(unconfirmed_run)
+
+    assert not runs.get_run(unconfirmed_run.pk).has_passed_canary
+
+
 def test_items_are_counted_only_as_far_as_the_plan_needs(shop, other_operator):
     dead_letter_messages(30)
     plan = Plan(canary=2, in_flight=4)
@@ -225,7 +256,7 @@ def test_items_are_counted_only_as_far_as_the_plan_needs(shop, other_operator):
 
     counts = ItemCounts.load(run, plan)
 
-    assert (counts.waiting, counts.succeeded) == (4, plan.get_success_limit(0))
+    assert (counts.waiting, counts.succeeded) == (4, plan.get_success_limit())
     assert counts.succeeded < 10
 
 

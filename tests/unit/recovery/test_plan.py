@@ -101,7 +101,7 @@ def test_json_round_trip(plan: Plan) -> None:
     [Plan(), Plan(ramp=1), Plan(ramp=1.001), Plan(canary=0), Plan(canary=900, in_flight=3), Plan(stop_share=0.001)],
 )
 def test_successes_beyond_the_limit_change_no_decision(plan, failed):
-    limit = plan.get_success_limit(failed)
+    limit = plan.get_success_limit() + failed * plan.get_successes_per_failure()
 
     assert limit >= plan.canary
     assert plan.get_window(limit) == plan.get_window(10**12)
