@@ -54,7 +54,7 @@ def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
 
 def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
     """End the holds whose reason is `restored`. Return their number, and how many of those letters are still held."""
-    actor = log.authorize(user, permissions.TRIAGE)
+    actor = log.authorize(user, permissions.RECOVER)
     released = still_held = 0
     for letters in _split(DeadLetter.objects.filter(recovery_status=HELD, hold_reason=Decision.RESTORED)):
         with transaction.atomic():

@@ -69,6 +69,7 @@ def change_group(
     changed = ChangeSet.compare(group, cleaned)
     if not changed:
         return changed
+    _authorize_release(user, group, changed)
 
     if "state" not in cleaned:
         cleaned["state"] = _get_implied_state(group, changed)
@@ -128,6 +129,18 @@ def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any])
     if group.muted_until and values.get("muted_until") == group.muted_until:
         extended["muted_sources"] = combine_sources(group.muted_sources, sources)
     return extended
+
+
+def _authorize_release(user: Any, group: FailureGroup, changed: ChangeSet) -> None:
+    if changed.after.get("operator_disposition") == Disposition.NONE:
+        log.authorize(user, permissions.RECOVER, sources=list_released_sources(group))
+
+
+def list_released_sources(group: FailureGroup) -> set[str]:
+    """Return the sources whose letters a policy may send once the group is released."""
+    group_ids = [group.pk, *shared_holds.select_followers(group).values_list("pk", flat=True)]
+    sources = {source for letters in counts.count_by_group(group_ids).values() for source in letters.by_source}
+    return sources if group.held_sources is None else sources.intersection(group.held_sources)
 
 
 def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> None:

@@ -28,6 +28,12 @@ def select_siblings(group: FailureGroup) -> QuerySet[FailureGroup]:
     return FailureGroup.objects.filter(pk__in=fingerprints.values("group")).order_by("pk")
 
 
+def select_followers(group: FailureGroup) -> QuerySet[FailureGroup]:
+    """Return the groups that are held until this one is released."""
+    held = FailureGroup.objects.filter(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    return held.filter(held_with__overlap=[group.pk, *group.aliases.values_list("pk", flat=True)])
+
+
 def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> None:
     """Hold a locked group until `holder` is released. A hold of its own only gains the sources, and does not end."""
     sources = combine_sources(holder.held_sources, group.held_sources if group.is_held else [])
@@ -41,9 +47,7 @@ def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> No
 
 def update_followers(group: FailureGroup, actor: log.Actor) -> None:
     """Pass on a group's new, extended or ended hold."""
-    held = FailureGroup.objects.filter(operator_disposition=Disposition.HOLD_INDEFINITELY)
-    followers = held.filter(held_with__overlap=[group.pk, *group.aliases.values_list("pk", flat=True)])
-    for follower in followers.order_by("pk").select_for_update():
+    for follower in select_followers(group).order_by("pk").select_for_update():
         if group.is_held:
             hold_with(follower, group, actor)
             continue

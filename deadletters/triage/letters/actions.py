@@ -28,7 +28,7 @@ class Action:
 
     Attributes:
         name: The action's name in forms, the API and the CLI.
-        permission: Needed in every interface. An action that sends a message whatever the recovery policy says must
+        permission: Needed in every interface. An action that sends a letter, or lets a policy send it, must
             need `permissions.RECOVER`.
         statuses: The statuses in which the action is allowed.
         explain_obstacle: Returns why the action is refused for a letter in such a status, or "". See `get_obstacle`.
@@ -145,7 +145,7 @@ _TABLE = (
     Action(
         name="release",
         label=_("Release"),
-        permission=permissions.TRIAGE,
+        permission=permissions.RECOVER,
         statuses=(*get_statuses(Event.RELEASE), RECOVERING),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Released"),
@@ -173,7 +173,7 @@ _TABLE = (
     Action(
         name="reopen",
         label=_("Reopen"),
-        permission=permissions.TRIAGE,
+        permission=permissions.RECOVER,
         statuses=get_statuses(Event.REOPEN, to=OPEN),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN},
         past_label=_("Reopened"),

@@ -26,7 +26,7 @@ from deadletters.triage.groups import links
 from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
 from deadletters.triage.groups.queries.mutes import has_mute
 from deadletters.triage.groups.queries.next_steps import list_next_steps
-from deadletters.triage.groups.services import ends_own_decision
+from deadletters.triage.groups.services import ends_own_decision, list_released_sources
 from deadletters.triage.letters import services
 from deadletters.triage.letters.descriptions import described
 from deadletters.triage.letters.queries import timeline
@@ -149,6 +149,8 @@ def _get_header_context(
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
     is_muted = has_mute(group, now)  # Perhaps only for some sources.
     forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
+    if "release" in forms and not _may_release(request, group):
+        del forms["release"]
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),
         (_("Muted only for"), is_muted and group.muted_sources),
@@ -171,6 +173,11 @@ def _get_header_context(
         "addable_sources": get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER),
         "limited_decisions": [(label, sources) for label, sources in decisions if sources],
     }
+
+
+def _may_release(request: HttpRequest, group: FailureGroup) -> bool:
+    allowed = get_allowed_sources(request.user, permissions.RECOVER)
+    return allowed.is_all or (bool(allowed) and allowed.covers(list_released_sources(group)))
 
 
 def _build_action_forms(

@@ -239,7 +239,7 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
     if action.undo == "release":  # It would also end the holds that these letters had before.
         with_reason = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
         undo_ids -= set(with_reason.values_list("pk", flat=True))
-    if 0 < len(undo_ids) <= MAX_UNDO_LETTERS:
+    if 0 < len(undo_ids) <= MAX_UNDO_LETTERS and request.user.has_perm(BULK_ACTIONS[action.undo].permission):
         query = {
             "action": action.undo,
             "filter": selection.cleaned_data["filter"],

@@ -191,7 +191,7 @@ def test_as_option_uses_name_and_permissions():
     assert run("hold", letter.pk, "--as=olga").code == 0
     assert OperatorAction.objects.get().actor == "olga"
     result = run("release", letter.pk, "--as=vic")
-    assert (result.code, permissions.TRIAGE in result.err) == (1, True)
+    assert (result.code, permissions.RECOVER in result.err) == (1, True)
     assert run("list", "--as=vic").code == 0
 
 

@@ -8,6 +8,7 @@ from uuid import uuid4
 import pytest
 from django.contrib.auth.backends import BaseBackend
 from django.contrib.auth.models import Group, Permission, User
+from django.core.exceptions import PermissionDenied
 from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
@@ -36,6 +37,7 @@ from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
 from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.recovery.restores import release_backup
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import merging, rollup
 from deadletters.triage.groups.services import change_group
@@ -389,6 +391,49 @@ def test_mute_does_not_silence_alerts_about_sources_that_join_later(member):
 
     create_in_group(OUTBOX, dead_lettered_at=timezone.now())
     assert list(find_spikes(rule, timezone.now()))
+
+
+@pytest.fixture(params=["nowhere", "elsewhere"])
+def triager(request, stranger) -> User:
+    """A user who may triage every source, but may not recover the inbox's letters."""
+    user = join(stranger, None, TRIAGE)
+    return join(user, [OUTBOX], RECOVER) if request.param == "elsewhere" else user
+
+
+@pytest.mark.parametrize(
+    ("action", "status"), [("release", RecoveryStatus.HELD), ("reopen", RecoveryStatus.PERMANENTLY_FAILED)]
+)
+def test_handing_a_letter_back_to_its_policy_needs_recover(triager, action, status):
+    letter = create_in_group(INBOX, status=status)
+
+    with pytest.raises(PermissionDenied):
+        services.change_letter(dead_letter_id=letter.pk, user=triager, action=action)
+    with pytest.raises(PermissionDenied):
+        services.change_letter(dead_letter_id=letter.pk, user=triager, changes=RELEASE)
+
+
+def test_releasing_a_group_needs_recover(triager, signed_in):
+    group = get_group(create_in_group(INBOX))
+    change_group(group_id=group.pk, user=triager, changes=HOLD)
+
+    assert not select(signed_in(triager).get(group.get_absolute_url()), "input[name=action][value=release]")
+    with pytest.raises(PermissionDenied):
+        change_group(group_id=group.pk, user=triager, changes=RELEASE)
+
+
+def test_releasing_a_group_needs_recover_for_the_groups_that_follow_its_hold(member, admin_user):
+    group, follower = get_group(create_in_group(INBOX)), get_group(create_in_group(OUTBOX, "b" * 16))
+    for each in (group, follower):
+        change_group(group_id=each.pk, user=admin_user, changes=HOLD)
+    FailureGroup.objects.filter(pk=follower.pk).update(held_with=[group.pk])
+
+    with pytest.raises(SourceDenied):
+        change_group(group_id=group.pk, user=member, changes=RELEASE)
+
+
+def test_releasing_a_restored_backup_needs_recover(triager):
+    with pytest.raises(PermissionDenied):
+        release_backup(user=triager)
 
 
 def test_hold_for_every_source_cannot_be_ended_once_others_have_joined(member, admin_user):

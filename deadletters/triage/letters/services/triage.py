@@ -210,7 +210,7 @@ def choose_destination(
     apply_policies([letter.pk])
     action, after = "choose_destination" if destination else "reset_destination", {"destination": letter.destination}
     log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
-    if letter.destination and after != before:
+    if letter.destination and after != before and ACTIONS["release"].is_permitted(user, letter):
         release_rerouted([letter.pk], actor)
 
 
