@@ -12,6 +12,7 @@ from deadletters.models.letters import FailureKind
 from deadletters.models.recovery import EXPIRED_CAUSE, POLICY_CAUSES
 from queues.core.outcomes import Cause
 from queues.core.sources import SOURCES
+from queues.db import fetch_value
 
 UNSAVED_ID = 2**63 - 1
 """Identifies a new policy in decisions."""
@@ -24,11 +25,41 @@ def list_causes(source: str) -> list[str]:
     return [Cause.IMPORTED, Cause.TERMINAL, EXPIRED_CAUSE] if source else list(POLICY_CAUSES)
 
 
-def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[FailureKind]:
-    """Return failures that have only the policy's values. Whatever matches them matches all that the policy does."""
+def _list_matched_causes(policy: RecoveryPolicy, source: str) -> list[str]:
     causes = [cause for cause in list_causes(source) if policy.cause in ("", cause)]
     if policy.is_automatic and not policy.cause:
         causes = [cause for cause in causes if cause in ORDINARY_CAUSES]
+    return causes
+
+
+def overlap(first: RecoveryPolicy, second: RecoveryPolicy) -> bool:
+    """Return True if a letter could match both policies."""
+    selectors = ["source"]
+    if PolicyMode.REPEAT not in (first.mode, second.mode):  # That mode matches a lost task whatever its error.
+        selectors += ["error_class", "error_code", "failure_reason"]
+    for name in selectors:
+        required_values = {getattr(first, name), getattr(second, name)} - {"", None}
+        if len(required_values) > 1:
+            return False
+    source = first.source or second.source
+    if set(_list_matched_causes(first, source)).isdisjoint(_list_matched_causes(second, source)):
+        return False
+    return _share_type(first.message_type or "*", second.message_type or "*")
+
+
+def _share_type(first: str, second: str) -> bool:
+    for name, pattern in ((first, second), (second, first)):
+        if "*" not in name:
+            return bool(fetch_value("SELECT deadletters_matches_type(%s, %s)", [name, pattern]))
+    # A wildcard can take the middle of the other pattern, so only their ends must agree.
+    short_start, long_start = sorted((each.partition("*")[0] for each in (first, second)), key=len)
+    short_end, long_end = sorted((each.rpartition("*")[2] for each in (first, second)), key=len)
+    return long_start.startswith(short_start) and long_end.endswith(short_end)
+
+
+def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[FailureKind]:
+    """Return failures that have only the policy's values. Whatever matches them matches all that the policy does."""
+    causes = _list_matched_causes(policy, source)
     error = {"error_class": policy.error_class, "error_code": policy.error_code}
     kinds = [FailureKind(source, message_type, cause, policy.failure_reason, **error) for cause in causes]
     if policy.mode == PolicyMode.REPEAT and Cause.IMPORTED in causes:

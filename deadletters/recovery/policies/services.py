@@ -4,15 +4,20 @@ Each service takes the policies' lock before any other, and only then reads the 
 """
 
 from collections.abc import Sequence
+from copy import copy
+from itertools import combinations
 from typing import Any
 
 from django.db import transaction
 from django.forms.models import model_to_dict
+from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import StaleChange
+from deadletters.base.labels import display_name
 from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER
+from deadletters.base.rights import SourceDenied, get_allowed_sources
 from deadletters.lifecycle.policies.apply import enqueue_policy_update, lock_policies
 from deadletters.lifecycle.policies.queries import PolicyScope
 from deadletters.lifecycle.policies.simulate import PolicyChange, apply_change, simulate
@@ -37,10 +42,42 @@ def authorize(user: Any, permission: str, *policies: RecoveryPolicy) -> log.Acto
 def authorize_save(user: Any, before: RecoveryPolicy | None, after: RecoveryPolicy) -> log.Actor:
     """Check the permissions for a new or changed policy. A change that may send more needs those of a new one too."""
     if before is None:
-        return authorize(user, ADD_POLICY, after)
+        actor = authorize(user, ADD_POLICY, after)
+        _check_overrides(user, after, _list_later(after))
+        return actor
+    actor = authorize(user, CHANGE_POLICY, before, after)
     if _may_send_more(before, after):
         authorize(user, ADD_POLICY, before, after)
-    return authorize(user, CHANGE_POLICY, before, after)
+        _check_overrides(user, after, _list_later(after))
+        _check_handover(user, before)
+    return actor
+
+
+def _list_later(policy: RecoveryPolicy) -> list[RecoveryPolicy]:
+    """Return the policies that would follow one if it were saved, apart from the defaults."""
+    placed = copy(policy)
+    placed.pk = policy.pk or order.UNSAVED_ID
+    policies = order.place(placed, list(RecoveryPolicy.objects.all()))
+    return [each for each in policies[policies.index(placed) + 1 :] if not each.is_default]
+
+
+def _check_overrides(user: Any, policy: RecoveryPolicy, later: Sequence[RecoveryPolicy]) -> None:
+    """Refuse to let a source's policy send the letters of a later, global policy that the user may not change."""
+    if not (policy.source and policy.can_send) or get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
+        return
+    for other in later:
+        if not other.source and order.overlap(policy, other):
+            message = _("This would override the policy “%(name)s”, which you may not change.")
+            raise SourceDenied(message % {"name": display_name(other.name)})
+
+
+def _check_handover(user: Any, policy: RecoveryPolicy) -> None:
+    """Apply `_check_overrides` to the policies that get the letters which a stored policy gives up."""
+    if get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
+        return
+    heirs = [each for each in _list_later(policy) if order.overlap(policy, each)]
+    for index, heir in enumerate(heirs):
+        _check_overrides(user, heir, heirs[index + 1 :])
 
 
 def _may_send_more(before: RecoveryPolicy, after: RecoveryPolicy) -> bool:
@@ -99,6 +136,7 @@ def delete_policy(policy_id: int, *, user: Any) -> Cancellation:
     if (policy := RecoveryPolicy.objects.filter(pk=policy_id).first()) is None:
         return Cancellation()
     actor = authorize(user, DELETE_POLICY, policy)
+    _check_handover(user, policy)
     RecoveryPolicy.objects.filter(pk=policy_id).delete()
     effects, cancellation = _apply(PolicyChange(before=policy, after=None))
     log.record(actor=actor, action="policy_deleted", before=model_to_dict(policy), after=effects)
@@ -137,6 +175,7 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     authorize(user, CHANGE_POLICY, *affected)
     if any(each.can_send for each in section[1:]):
         authorize(user, ADD_POLICY, *affected)
+        _check_passes(user, section)
     policies[start : end + 1] = order.swap(section, seen_ids)
     RecoveryPolicy.objects.bulk_update(order.number(policies), ["position"])
     cancellation = enqueue_policy_update(*{PolicyScope.of(each) for each in affected})
@@ -144,6 +183,13 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     after = {"id": policy_id, "name": policy.name, **passed, **cancellation.as_json()}
     log.record(actor=actor, action="policy_moved", after=after)
     return cancellation
+
+
+def _check_passes(user: Any, section: Sequence[RecoveryPolicy]) -> None:
+    """Check the overrides of each policy that can pass another of the section, and so take over its letters."""
+    for upper, lower in combinations(section, 2):
+        if order.overlap(upper, lower):
+            _check_overrides(user, lower, [upper, *_list_later(lower)])
 
 
 def _apply(change: PolicyChange) -> tuple[dict[str, Any], Cancellation]:
