@@ -101,7 +101,10 @@ def get_referring_page(request: HttpRequest, default: str = "deadletters:overvie
     match = _resolve_dashboard_url(parts.path)
     if match and match.url_name not in PAGE_URL_NAMES:
         return resolve_url(default)
-    return f"{parts.path}?{parts.query}" if parts.query else parts.path
+    page = f"{parts.path}?{parts.query}" if parts.query else parts.path
+    # Without its host, a path such as //other.example/ names another site.
+    is_local = page.startswith("/") and url_has_allowed_host_and_scheme(page, allowed_hosts=None)
+    return page if is_local else resolve_url(default)
 
 
 def get_list_url(filters: LetterFilter, **changes: str) -> str:

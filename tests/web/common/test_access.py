@@ -59,8 +59,20 @@ def test_login_redirect_returns_to_requested_page(client, name, args):
     assert client.get(url).headers["Location"] == f"{reverse('login')}?next={url}"
 
 
-def test_login_redirect_ignores_external_url(client):
-    headers = {**HTMX, "HX-Current-URL": "https://evil.example/elsewhere"}
+@pytest.mark.parametrize("header", ["HX-Current-URL", "Referer"])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://evil.example/elsewhere",
+        "http://testserver//evil.example/a",
+        "http://testserver///evil.example/a",
+        "http://testserver/\\evil.example/a",
+        "http://testserver",
+        "logout",
+    ],
+)
+def test_login_redirect_ignores_external_url(client, header, url):
+    headers = {**HTMX, header: url}
 
     response = client.post(get_url("letter_recover", create_letter()), headers=headers)
     assert response.headers["HX-Redirect"] == f"{reverse('login')}?next=/"
