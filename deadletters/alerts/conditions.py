@@ -32,7 +32,7 @@ from deadletters.connectors.celery.reception import get_heard_until
 from deadletters.connectors.celery.workers import WorkerSummary, has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.contents.errors.fingerprints import VERSION
-from deadletters.lifecycle.rules import HOLD_REASONS
+from deadletters.lifecycle.rules import HOLD_DECISIONS
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -143,7 +143,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
     label = f"Held, and older than {rule.minutes:,} min"
     for group in groups:
         for wait in waits[group.pk]:
-            is_held_for_person = wait.needs_person and wait.decision in HOLD_REASONS
+            is_held_for_person = wait.needs_person and wait.decision in HOLD_DECISIONS.values()
             if is_held_for_person and _is_covered(rule, wait.source, wait.message_type):
                 finding = _describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
                 yield replace(finding, waits={mask_text(wait.message_type): wait.sentence})

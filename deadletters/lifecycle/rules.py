@@ -199,8 +199,16 @@ WARNING_RULES: Mapping[WarningCode, WarningRule] = {
 }
 
 
-HOLD_REASONS = tuple(Decision(reason) for reason in HoldReason)
-"""The decision for each value of `DeadLetter.hold_reason`, in the order of their precedence."""
+HOLD_DECISIONS = {
+    HoldReason.RESTORED: Decision.INSPECT,
+    HoldReason.INSPECT: Decision.INSPECT,
+    HoldReason.UPGRADED: Decision.INSPECT,
+    HoldReason.NO_OUTCOME: Decision.INSPECT,
+    HoldReason.REFUSED: Decision.REFUSED,
+    HoldReason.NEEDS_BUILD: Decision.REFUSED,
+    HoldReason.EXHAUSTED: Decision.EXHAUSTED,
+}
+"""What each of the system's holds asks of a person."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
 """The codes of the workers' refusals that a deploy can end, unless an argument would move. Others are `refused`."""

@@ -14,7 +14,7 @@ from django.utils.translation import ngettext
 
 from deadletters.base.wakeups import wake_dispatcher
 from deadletters.lifecycle.rules import RECOVERING, Event
-from deadletters.models import DeadLetter, Decision, ItemState, RecoveryItem, RunState
+from deadletters.models import DeadLetter, HoldReason, ItemState, RecoveryItem, RunState
 from deadletters.models.letters import DeadLetterQuerySet
 from queues.db import execute, fetch_all, fetch_value, uuid_array
 
@@ -23,12 +23,12 @@ MAX_CANCELLED = 10_000
 CANCEL_BATCH_ROWS = 250
 """Letters per statement."""
 
-_HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
-    Decision.INSPECT: Decision.INSPECT,
-    Decision.UPGRADED: Decision.INSPECT,
-    Decision.NO_OUTCOME: Decision.INSPECT,
-    Decision.REFUSED: Decision.REFUSED,
-    Decision.NEEDS_BUILD: Decision.REFUSED,
+_HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
+    HoldReason.INSPECT: HoldReason.INSPECT,
+    HoldReason.UPGRADED: HoldReason.INSPECT,
+    HoldReason.NO_OUTCOME: HoldReason.INSPECT,
+    HoldReason.REFUSED: HoldReason.REFUSED,
+    HoldReason.NEEDS_BUILD: HoldReason.REFUSED,
 }
 """The holds that must outlast the release of `restored`, each with a replacement that only a person can end."""
 
@@ -94,7 +94,7 @@ class Cancellation:
         return " ".join(sentences)
 
 
-def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: Decision | None = None) -> list[UUID]:
+def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: HoldReason | None = None) -> list[UUID]:
     """Apply an event to those of the locked letters whose status allows it, and return their ids."""
     arguments = [uuid_array(list(dead_letter_ids)), str(event), hold_reason and str(hold_reason)]
     return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
@@ -122,13 +122,13 @@ def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
     """Hold the unresolved ones of locked letters, whose work may have been done since a backup that was restored."""
     letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
     cancellation = cancel_recoveries(letters)
-    apply_event(cancellation.too_late, Event.CANCEL, Decision.RESTORED)
+    apply_event(cancellation.too_late, Event.CANCEL, HoldReason.RESTORED)
     sql = """
         SELECT r.hold_reason, array_agg(id) AS ids
           FROM unnest(%s::uuid[]) AS id, deadletters_get_restriction(id, now()) r GROUP BY 1
     """
     for row in fetch_all(sql, [uuid_array(dead_letter_ids)]):
-        apply_event(row.ids, Event.HOLD, _HOLDS_AFTER_RESTORE.get(row.hold_reason, Decision.RESTORED))
+        apply_event(row.ids, Event.HOLD, _HOLDS_AFTER_RESTORE.get(row.hold_reason, HoldReason.RESTORED))
     return cancellation
 
 

@@ -39,7 +39,6 @@ class Decision(StrEnum):
 
     # Open, and recovered without a person.
     SCHEDULED = "scheduled", _AUTOMATIC, _("A policy will recover this failure.")
-    DUE = "due", _AUTOMATIC, _("A policy will recover this failure.")
     STREAM_BLOCKED = (
         "stream_blocked",
         _AUTOMATIC,
@@ -50,8 +49,7 @@ class Decision(StrEnum):
         _AUTOMATIC,
         _("Only the newest of identical calls is sent, and its success closes the others."),
     )
-    REQUESTED = "requested", _AUTOMATIC, _("A person has asked for a recovery, which starts shortly.")
-    IN_RUN = "in_run", _AUTOMATIC, _("A run is recovering its letters in turn.")
+    IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
 
     # Open, and set aside.
@@ -72,11 +70,6 @@ class Decision(StrEnum):
         _("Automatic recovery is switched off, so enable its schedule in the admin, or recover manually."),
     )
     LINKED_TASK = "linked_task", _PERSON, _("No policy recovers a linked task, so add one, or recover manually.")
-    UNSCHEDULED = (
-        "unscheduled",
-        _PERSON,
-        _("A policy applies but has set no time, so recover manually, or hold and release to start the policy."),
-    )
     UNSUPPORTED = (
         "unsupported",
         _PERSON,
@@ -87,39 +80,14 @@ class Decision(StrEnum):
     HELD = (
         "held",
         _SET_ASIDE,
-        _("A person has placed a hold, so nothing is recovered automatically until it is released."),
-    )
-    GROUP_HELD = (
-        "group_held",
-        _SET_ASIDE,
-        _("The group is held, so nothing is recovered automatically until it is released."),
-    )
-    RESTORED = (
-        "restored",
-        _PERSON,
-        _("The database was restored, so check whether the work was done since the backup, then release or give up."),
+        _("A person has held the letter or its group, so nothing is recovered automatically until it is released."),
     )
     INSPECT = (
         "inspect",
         _PERSON,
-        _("The work may have been done, so check that in the history, then recover or give up."),
+        _("Check whether the work is still to be done, then recover or give up."),
     )
     REFUSED = "refused", _PERSON, _("The recovery was refused, so remove the cause, then recover.")
-    UPGRADED = (
-        "upgraded",
-        _PERSON,
-        _("A mute, a resolution or a run kept the task back before an upgrade, so recover, release or give up."),
-    )
-    NEEDS_BUILD = (
-        "needs_build",
-        _PERSON,
-        _("A worker could not run the task, so deploy a build that can to all workers, or release the hold."),
-    )
-    NO_OUTCOME = (
-        "no_outcome",
-        _PERSON,
-        _("No result of the last recovery has arrived, so check whether the work was done, then recover or give up."),
-    )
     EXHAUSTED = (
         "exhausted",
         _PERSON,
@@ -127,12 +95,9 @@ class Decision(StrEnum):
     )
 
     # Recovering.
-    AWAITS_ETA = "awaits_eta", _AUTOMATIC, _("The recovery waits for the time that the task’s sender chose.")
-    QUEUED = "queued", _AUTOMATIC, _("The recovery is queued until a worker of its source takes it.")
+    QUEUED = "queued", _AUTOMATIC, _("The recovery is queued until it is due and a worker of its source takes it.")
     SENT = "sent", _AUTOMATIC, _("The recovery has been sent, and its result has yet to arrive.")
-    DELAYED = "delayed", _AUTOMATIC, _("The task has postponed itself, and runs again when it is due.")
     RETRYING = "retrying", _AUTOMATIC, _("The task failed during its recovery, and is using its own retries.")
 
     # Closed.
     GIVEN_UP = "given_up", _CLOSED, _("Nothing more is sent unless a person reopens the letter.")
-    INACTIVE = ("inactive", _CLOSED, _("Nothing is left to do."))  # Recovered or unconfirmed, so it does not wait.

@@ -10,7 +10,7 @@ from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.lifecycle.rules import HELD, UNRESOLVED, Event
 from deadletters.lifecycle.transitions import Cancellation, apply_event, hold_restored
-from deadletters.models import DeadLetter, Decision, RecoveryRun, RunState, TaskDelivery
+from deadletters.models import DeadLetter, HoldReason, RecoveryRun, RunState, TaskDelivery
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.recovery import services
 from deadletters.triage.letters.services.bulk import BATCH_ROWS, triage_unresolved
@@ -56,7 +56,7 @@ def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
     """End the holds whose reason is `restored`. Return their number, and how many of those letters are still held."""
     actor = log.authorize(user, permissions.RECOVER)
     released = still_held = 0
-    for letters in _split(DeadLetter.objects.filter(recovery_status=HELD, hold_reason=Decision.RESTORED)):
+    for letters in _split(DeadLetter.objects.filter(recovery_status=HELD, hold_reason=HoldReason.RESTORED)):
         with transaction.atomic():
             ids = apply_event(letters.locked().values_list("pk", flat=True), Event.RELEASE)
             entries = [{"dead_letter_id": pk} for pk in ids]

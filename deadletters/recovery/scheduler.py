@@ -17,7 +17,7 @@ from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.lifecycle.policies.decisions import LetterDecision, apply_policies, decide
-from deadletters.models import DeadLetter, Decision, GroupFingerprint, RecoveryRun, RunKind, RunState
+from deadletters.models import DeadLetter, GroupFingerprint, RecoveryRun, RunKind, RunState
 from deadletters.recovery import gate, services
 from deadletters.recovery.plan import Plan
 from deadletters.triage.groups import refingerprint
@@ -80,7 +80,7 @@ def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
     decisions = decide(letter_ids, now=now)
     due = {letter_id: row for letter_id, row in decisions.items() if row.is_due(now)}
     apply_policies(list(decisions.keys() - due.keys()), reschedule=False)
-    if requested := [letter_id for letter_id, row in decisions.items() if row.decision is Decision.REQUESTED]:
+    if requested := [letter_id for letter_id, row in decisions.items() if row.is_requested]:
         _start_requested_run(requested, now)
     for (group_id, source), of_group in _split_by_group(due).items():
         if run := _lock_run(group_id, source, now):

@@ -30,7 +30,7 @@ LOCKED_RETRY_SECONDS = 0.2
 IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
     Func(
         "dead_letter_id",
-        template="EXISTS (SELECT FROM deadletters_get_earlier_letter(%(expressions)s))",
+        template="(deadletters_get_earlier_letter(%(expressions)s) IS NOT NULL)",
         output_field=BooleanField(),
     )
 )

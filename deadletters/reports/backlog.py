@@ -174,7 +174,7 @@ class BacklogRow:
     @property
     def has_all_open_letters(self) -> bool:
         """True if recovering the group's open letters would send none that this row leaves out."""
-        return all(wait.decision in (Decision.HELD, Decision.GROUP_HELD) for wait in self.other_waits)
+        return all(wait.decision is Decision.HELD for wait in self.other_waits)
 
 
 def _is_sampled(waits: Sequence[GroupWait]) -> bool:

@@ -56,7 +56,7 @@ _STATUS_NAMES = {
     RecoveryStatus.HELD: "held",
     None: "deleted",
 }
-_DUE_NOW = (Decision.DUE, Decision.REQUESTED, Decision.IN_RUN, Decision.QUEUED, Decision.SENT, Decision.RETRYING)
+_DUE_NOW = (Decision.SCHEDULED, Decision.IN_RUN, Decision.QUEUED, Decision.SENT, Decision.RETRYING)
 RECOVERED, DUPLICATE = _STATUS_NAMES[RecoveryStatus.RECOVERED], "closed as a duplicate"
 
 

@@ -10,19 +10,22 @@ from django.forms.models import model_to_dict
 
 from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy
 from deadletters.models.letters import FailureKind
 from deadletters.models.recovery import DeployRetry
-from queues.db import Row, fetch_all, uuid_array
+from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
 
-_AT_GATE = (Decision.DUE, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
+_AT_GATE = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
+_BY_SCHEDULE = (*_AT_GATE, Decision.IN_RUN, Decision.IN_FLIGHT, Decision.AWAITS_HANDLER)
+"""The decisions that can differ if the recovery schedule is disabled."""
 
 
 class LetterDecision(NamedTuple):
     """The decision for one letter.
 
     Attributes:
+        may_send: The run `run_id` may send the letter when its turn comes.
         waits_until: When the wait ends by itself, if that is known.
         run_id: The run that will send the letter, if there is one yet.
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
@@ -35,6 +38,8 @@ class LetterDecision(NamedTuple):
     letter_id: UUID
     decision: Decision
     kind: DecisionKind
+    may_send: bool
+    hold_reason: str | None
     waits_until: datetime | None
     run_id: UUID | None
     next_recovery_at: datetime | None
@@ -52,6 +57,11 @@ class LetterDecision(NamedTuple):
     @property
     def is_automatic(self) -> bool:
         return self.kind is DecisionKind.AUTOMATIC
+
+    @property
+    def is_requested(self) -> bool:
+        """True if a person has chosen "Retry now", and the scheduler has yet to start the run."""
+        return self.decision is Decision.IN_RUN and self.run_id is None
 
     def is_due(self, now: datetime) -> bool:
         """Return True if the letter's delay has passed, and it has yet to join the run of its group."""
@@ -75,7 +85,9 @@ def choose_policies(kinds: Sequence[FailureKind], policies: Sequence[RecoveryPol
 def decide(
     ids: Sequence[UUID], *, now: datetime, reschedule: bool = False, policies: Iterable[RecoveryPolicy] | None = None
 ) -> dict[UUID, LetterDecision]:
-    """Return the decisions for letters, without changing or locking them. Letters that do not exist are omitted.
+    """Return the decisions for letters, without changing or locking them.
+
+    Letters that are recovered or unconfirmed, or do not exist, are omitted.
 
     Args:
         ids: The letters.
@@ -87,20 +99,26 @@ def decide(
     if not ids:
         return {}
     sql = """
-        SELECT d.*, (SELECT name FROM deadletters_recovery_policies WHERE id = d.policy_id) AS policy_name
-          FROM deadletters_decide(%s::uuid[], %s, %s, %s, %s) d
+        SELECT d.dead_letter_id, d.decision, d.may_send, d.run_id, d.next_recovery_at, e.*,
+               (SELECT name FROM deadletters_recovery_policies WHERE id = e.policy_id) AS policy_name
+          FROM deadletters_decide(%s::uuid[], %s, %s, %s, %s) d, jsonb_to_record(d.explanation) AS e(
+               kind text, waits_until timestamptz, deploy_retry text, hold_reason text, policy_id bigint,
+               max_recoveries integer, sends_left integer, due_since timestamptz)
+         WHERE d.decision IS NOT NULL
     """
     policies_json = None if policies is None else serialize_policies(policies)
     arguments = [uuid_array(ids), now, reschedule, policies_json]
     rows = fetch_all(sql, [*arguments, True])
     # The schedule is rarely disabled, and most letters do not depend on it.
-    if policies is None and any(map(_may_need_schedule, rows)) and not is_recovery_enabled():
+    if policies is None and any(row.decision in _BY_SCHEDULE for row in rows) and not is_recovery_enabled():
         rows = fetch_all(sql, [*arguments, False])
     return {
         row.dead_letter_id: LetterDecision(
             letter_id=row.dead_letter_id,
             decision=Decision(row.decision),
             kind=DecisionKind(row.kind),
+            may_send=row.may_send,
+            hold_reason=row.hold_reason,
             waits_until=row.waits_until,
             run_id=row.run_id,
             next_recovery_at=row.next_recovery_at,
@@ -113,12 +131,6 @@ def decide(
         )
         for row in rows
     }
-
-
-def _may_need_schedule(row: Row) -> bool:
-    if row.recovery_status == RecoveryStatus.RECOVERING or row.decision == Decision.AWAITS_GROUP:
-        return False
-    return bool(row.kind == DecisionKind.AUTOMATIC or row.decision in (Decision.UNSCHEDULED, Decision.AWAITS_HANDLER))
 
 
 def serialize_policies(policies: Iterable[RecoveryPolicy]) -> str:

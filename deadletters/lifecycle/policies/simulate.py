@@ -25,7 +25,7 @@ BATCH_ROWS = 500
 MAX_COUNTED = 10_000
 """A simulation stops after finding this many affected letters."""
 SAMPLE_SIZE = 3
-SENDING = (Decision.DUE, Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE)
+SENDING = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE)
 """The decisions with which a letter's policy sends it, or an identical call, in due course."""
 
 
@@ -44,7 +44,6 @@ Decisions = Mapping[UUID, tuple[LetterDecision, LetterDecision]]
 """The decisions for letters before and after a change."""
 
 _EFFECT_BY_DECISION = {
-    Decision.DUE: Effect.DUE,
     Decision.AWAITS_HANDLER: Effect.AWAITS_HANDLER,
     Decision.HELD: Effect.HELD,
     Decision.MANUAL: Effect.MANUAL,
@@ -111,7 +110,7 @@ class Simulation:
                 self.decisions[get_outlook(new)] += 1
                 if get_outlook(new) in SENDING and len(self.samples) < SAMPLE_SIZE:
                     self.samples.append(letter_id)
-            before, after = (_EFFECT_BY_DECISION.get(get_outlook(row), Effect.LATER) for row in (old, new))
+            before, after = _get_effect(old), _get_effect(new)
             if before is not after:
                 self.letter_ids.setdefault(after, []).append(letter_id)
             if before is Effect.MANUAL and get_outlook(new) in SENDING:
@@ -175,6 +174,12 @@ def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
 def apply_change(change: PolicyChange) -> Cancellation:
     """Create the jobs that update existing letters. Call this in the transaction that saves the change."""
     return apply.enqueue_policy_update(*change.get_scopes())
+
+
+def _get_effect(row: LetterDecision) -> Effect:
+    if row.decision is Decision.SCHEDULED and row.may_send:
+        return Effect.DUE
+    return _EFFECT_BY_DECISION.get(get_outlook(row), Effect.LATER)
 
 
 def get_outlook(row: LetterDecision) -> Decision:

@@ -19,7 +19,7 @@ from psycopg.sql import Literal
 from deadletters.common.calls import MAX_HIDDEN_LENGTH
 from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REASONS
 from deadletters.lifecycle import rules
-from deadletters.models import DeadLetter, Decision, Disposition, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, FailureKind
@@ -43,6 +43,7 @@ FILES = [
     "triage/counts.sql",
     "rules/policies.sql",
     "rules/restrictions.sql",
+    "rules/letter_runs.sql",
     "rules/decide.sql",
     "arrival/subjects.sql",
     "arrival/move.sql",
@@ -105,7 +106,8 @@ CONSTANTS = {
         (row.event, status, row.to_status) for row in rules.TRANSITIONS for status in row.from_statuses
     ),
     "status_names": f"ARRAY[{_render_values(RecoveryStatus.names)}]",
-    "hold_reasons": f"ARRAY[{_render_values(rules.HOLD_REASONS)}]",
+    "hold_reasons": f"ARRAY[{_render_values(HoldReason)}]",
+    "hold_decisions": f"{_render_values([json.dumps(rules.HOLD_DECISIONS)])}::jsonb",
     "needs_build_refusals": _render_values(rules.NEEDS_BUILD_REFUSALS),
     "warning_rules": _render_rows(
         (code, rule.warning_class, rule.after_timeout, rule.with_receipts) for code, rule in rules.WARNING_RULES.items()

@@ -13,7 +13,7 @@ from deadletters.triage.letters.queries.detail import get_secrets
 from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_value
 
-_NOT_BY_POLICY = (Decision.REQUESTED, Decision.IN_RUN, Decision.GIVEN_UP)
+_NOT_BY_POLICY = (Decision.IN_RUN, Decision.GIVEN_UP)
 """The letter has a policy, but a person or a build has taken over."""
 
 
@@ -49,12 +49,12 @@ class LetterWait:
 def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> LetterWait | None:
     """Return why a letter waits, or None for a recovered or redelivered letter. Its error needs the payload."""
     wait = decide([letter.pk], now=now).get(letter.pk)
-    if wait is None or wait.decision is Decision.INACTIVE:
+    if wait is None:
         return None
     has_policy = wait.max_recoveries is not None or wait.decision is Decision.MANUAL
     earlier_letter_id = None
     if wait.decision is Decision.STREAM_BLOCKED:
-        earlier_letter_id = fetch_value("SELECT (SELECT deadletters_get_earlier_letter(%s))", [letter.pk])
+        earlier_letter_id = fetch_value("SELECT deadletters_get_earlier_letter(%s)", [letter.pk])
     errors = read_retry_errors([letter.pk]) if with_error and wait.decision is Decision.RETRYING else {}
     return LetterWait(
         decision=wait.decision,

@@ -22,8 +22,8 @@ from deadletters.common.failures.warnings import WarningCode
 from deadletters.common.json_text import dump_json
 from deadletters.contents.payloads.letters import mask_field, mask_letter
 from deadletters.contents.payloads.secrets import get_masked_warnings, hide_in_warnings
-from deadletters.lifecycle.rules import HELD, HOLD_REASONS, WarningClass
-from deadletters.models import DeadLetter, Decision
+from deadletters.lifecycle.rules import HELD, WarningClass
+from deadletters.models import DeadLetter, Decision, HoldReason
 from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
 from deadletters.reports.exports import queries
@@ -115,7 +115,7 @@ LETTER_ROW = Shape(
     has_exact_bytes=Boolean(),
     source_reason=Text(null=True, help_text="The reason in the terms of Celery, RabbitMQ or SQS."),
     hold_reason=Choice(
-        HOLD_REASONS,
+        HoldReason,
         lambda letter: letter.hold_reason if letter.recovery_status == HELD else None,
         null=True,
         help_text="Why the letter is held, apart from a hold by an operator or its group.",
@@ -136,7 +136,7 @@ def _get_warning_details(letter: DeadLetter) -> list[Any]:
 
 LETTER_WAIT = Shape(
     "LetterWait",
-    code=Choice([decision for decision in Decision if decision is not Decision.INACTIVE], "decision"),
+    code=Choice(list(Decision), "decision"),
     reason=Text("sentence", help_text="Why the letter waits and, if it needs a person, what to do."),
     way_out=Text("sentence", help_text="The same sentence as `reason`."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),

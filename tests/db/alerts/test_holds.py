@@ -7,7 +7,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.lifecycle.rules import HOLD_REASONS, Event
+from deadletters.lifecycle.rules import HOLD_DECISIONS, Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup, IncidentScope
 from deadletters.reports.backlog import get_backlog
@@ -34,7 +34,7 @@ def hold(reason=Decision.REFUSED):
     return letter.pk
 
 
-@pytest.mark.parametrize("reason", HOLD_REASONS)
+@pytest.mark.parametrize("reason", HOLD_DECISIONS)
 def test_held_letter_is_announced_with_its_reason(reason):
     first = hold(reason)
     (notification,) = check()

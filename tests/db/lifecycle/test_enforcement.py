@@ -13,7 +13,7 @@ from deadletters.lifecycle.policies.apply import process_updates
 from deadletters.lifecycle.rules import (
     GIVEN_UP,
     HELD,
-    HOLD_REASONS,
+    HOLD_DECISIONS,
     OPEN,
     OUTCOME_TIMEOUT,
     RECOVERED,
@@ -80,7 +80,7 @@ def test_event_leaves_out_the_letters_whose_status_does_not_allow_it():
     assert [refreshed(letter).recovery_status for letter in letters] == [GIVEN_UP, RECOVERED]
 
 
-@pytest.fixture(params=HOLD_REASONS)
+@pytest.fixture(params=HOLD_DECISIONS)
 def held(request, shop):
     dead_letter_messages(1)
     apply_event([DeadLetter.objects.get().pk], Event.HOLD, request.param)
@@ -109,7 +109,7 @@ def test_hold_outlasts_the_release_of_its_group_but_not_its_own(held, operator):
     assert (shown["status"], shown["hold_reason"], shown["wait"]["code"]) == (
         "held",
         held.hold_reason,
-        held.hold_reason,
+        HOLD_DECISIONS[held.hold_reason],
     )
 
     services.change_letter(dead_letter_id=held.pk, user=operator, action="release")

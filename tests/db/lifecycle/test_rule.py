@@ -34,7 +34,7 @@ from deadletters.common.digests import compute_message_digest
 from deadletters.lifecycle.policies.apply import enqueue_policy_update, process_updates
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.queries import PolicyScope
-from deadletters.lifecycle.rules import HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED
+from deadletters.lifecycle.rules import HELD, HOLD_DECISIONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED
 from deadletters.models import (
     DeadLetter,
     Decision,
@@ -80,7 +80,7 @@ TIMED_MODELS = [
     "queues.InboxMessage",
     "queues.OutboxMessage",
 ]
-HOLDS = {Decision.HELD, Decision.GROUP_HELD, *HOLD_REASONS}
+HOLDS = {Decision.HELD, *HOLD_DECISIONS.values()}
 NEEDS_A_PERSON = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS}
 
 letter_numbers = st.sampled_from([0, 0, 1, 2])
@@ -246,7 +246,9 @@ class Operations(RuleBasedStateMachine):
         sent = get_recovering() & letters.keys()
         tried_groups = {(letters[pk].source_table, letters[pk].error_fingerprint) for pk in sent}
         for pk, prediction in predictions.items():
-            is_next = prediction.decision in (Decision.DUE, Decision.REQUESTED) and not prediction.waits_until
+            is_next = prediction.is_requested or (
+                prediction.decision is Decision.SCHEDULED and not prediction.waits_until
+            )
             if pk in sent:
                 assert is_next, prediction
             elif is_next:
@@ -402,9 +404,9 @@ class Operations(RuleBasedStateMachine):
     @invariant()
     def every_wait_has_a_stored_reason(self):
         for letter, decision in self.get_decisions().items():
-            assert decision is not Decision.UNSCHEDULED
+            assert decision is not Decision.MANUAL or get_wait(letter, now=timezone.now()).max_recoveries is None
             if letter.recovery_status == HELD:
-                reasons = (Decision.HELD, Decision.GROUP_HELD, Decision.IN_RUN, letter.hold_reason)
+                reasons = (Decision.HELD, Decision.IN_RUN, HOLD_DECISIONS.get(letter.hold_reason))
                 assert decision in reasons
             else:  # A reopened letter stays open, even without sends left.
                 assert decision not in HOLDS or (decision is Decision.EXHAUSTED and letter.decided_at)

@@ -8,8 +8,8 @@ from deadletters.lifecycle.rules import HELD, OPEN, Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import (
     DeadLetter,
-    Decision,
     FailureGroup,
+    HoldReason,
     Note,
     RecoveryPolicy,
     RecoveryRun,
@@ -51,7 +51,7 @@ def test_no_letter_of_the_backup_is_sent(worker):
 
     assert shell.run("after-restore").code == 0
 
-    assert recover_by_policy(due) == "restored"
+    assert recover_by_policy(due) == "inspect"
     assert worker.claim() == []
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.HELD}
     assert {note.dead_letter for note in Note.objects.all()} == {due, queued}
@@ -83,7 +83,7 @@ def test_release_ends_only_the_holds_of_the_restore(worker):
     assert shell.run("triage", "--group", FailureGroup.objects.get().pk, "--decision", "hold").code == 0
     free, by_operator = worker.fail(id="free"), worker.fail(id="operator")
     shell.run("hold", by_operator.pk)
-    for reason in (Decision.INSPECT, Decision.REFUSED, Decision.NEEDS_BUILD, Decision.NO_OUTCOME):
+    for reason in (HoldReason.INSPECT, HoldReason.REFUSED, HoldReason.NEEDS_BUILD, HoldReason.NO_OUTCOME):
         apply_event([worker.fail(id=reason.value).pk], Event.HOLD, reason)
     shell.run("after-restore")
     listed = shell.run("list", "--hold", "restored").out

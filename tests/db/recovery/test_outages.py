@@ -41,7 +41,7 @@ def run_for(duration: timedelta) -> None:
     while duration > timedelta() and DeadLetter.objects.filter(recovery_status=OPEN).exists():
         decisions = decide(list(DeadLetter.objects.values_list("pk", flat=True)[:50]), now=timezone.now()).values()
         step = MINUTE
-        if all(row.decision is not Decision.DUE for row in decisions):
+        if not any(row.may_send for row in decisions):
             next_at = DeadLetter.objects.aggregate(at=Min("next_recovery_at"))["at"]
             step = min(max(next_at - timezone.now(), MINUTE), duration) if next_at else duration
         run_schedule(after=step)

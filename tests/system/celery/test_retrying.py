@@ -42,4 +42,4 @@ def test_worker_reports_the_retry_of_a_recovery_and_the_eta_of_an_unknown_task(d
     assert (wait.decision, wait.error, wait.until > later) == ("retrying", "OSError: The mail server is busy", True)
     assert services.recover(dead_letter_id=mail.pk, user=user, acknowledge_warnings=True).result == "recovering"
     wait = get_wait(reminder, now=later)
-    assert (wait.decision, wait.until) == ("awaits_eta", eta)
+    assert (wait.decision, wait.until) == ("queued", eta)

@@ -115,7 +115,7 @@ def test_reports_give_one_state_in_any_order(worker, records, status, codes):
             decision = fetch_value(
                 "SELECT decision FROM deadletters_decide(%s, now())", [[DeadLetter.objects.get().pk]]
             )
-            is_automatic = decision in ("due", "scheduled") and DeadLetter.objects.get().next_recovery_at is not None
+            is_automatic = decision == "scheduled" and DeadLetter.objects.get().next_recovery_at is not None
             assert is_automatic == (status == OPEN and not codes), order
             transaction.set_rollback(True)
 

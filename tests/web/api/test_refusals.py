@@ -182,15 +182,18 @@ def test_released_letter_is_sent_only_if_its_policy_retries_after_a_deploy(has_d
     assert DeadLetter.objects.get().hold_reason is None
 
 
-@pytest.mark.parametrize("decision", [Decision.HELD, Decision.GROUP_HELD, Decision.HAS_WARNINGS])
-def test_new_build_overrides_no_hold_and_does_not_repeat_the_charge_of_another_copy(policy, decision):
+@pytest.mark.parametrize(
+    ("held_model", "decision"),
+    [(DeadLetter, Decision.HELD), (FailureGroup, Decision.HELD), (None, Decision.HAS_WARNINGS)],
+)
+def test_new_build_overrides_no_hold_and_does_not_repeat_the_charge_of_another_copy(policy, held_model, decision):
     old = deploy("1")
     letter = old.fail()
     (recovery,) = claim_automatic(old)
     refuse(old, recovery)
-    if decision is Decision.HELD:
+    if held_model is DeadLetter:
         DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
-    elif decision is Decision.GROUP_HELD:
+    elif held_model is FailureGroup:
         FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now())
     else:
         old.fail(token=recovery["token"], warnings=["The card was charged before the error."])

@@ -179,13 +179,13 @@ def test_envelope_without_event_data_is_shown_whole(page):
 @pytest.mark.parametrize(
     ("fields", "state"),
     [
-        ({"next_recovery_at": NOON}, "due"),
+        ({"next_recovery_at": NOON}, "scheduled"),
         ({"next_recovery_at": NOON, "recovery_attempts": 1}, "exhausted"),
         ({"status": RecoveryStatus.HELD, "hold_reason": "exhausted"}, "exhausted"),
         ({"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held"),
         ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up"),
         ({"cause": "terminal"}, "manual"),
-        ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "requested"),
+        ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "in_run"),
         ({"status": RecoveryStatus.HELD}, "inspect"),
         ({"cause": "no_handler"}, "awaits_handler"),
         ({"source_table": "elsewhere"}, "unsupported"),

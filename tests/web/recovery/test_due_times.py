@@ -180,7 +180,7 @@ def test_every_interface_shows_the_error_of_a_retry_without_secrets(worker, oper
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
-    ("error", "decision", "line"), [(OSError("busy"), "retrying", "OSError: busy"), (Delay(HOUR), "delayed", "")]
+    ("error", "decision", "line"), [(OSError("busy"), "retrying", "OSError: busy"), (Delay(HOUR), "queued", "")]
 )
 def test_message_between_two_attempts_shows_when_it_is_due(handlers, start, error, decision, line):
     errors = [Terminal("no"), error]
@@ -219,7 +219,7 @@ def test_task_waits_in_the_outbox_until_its_eta(worker, operator, start, in_run)
     letter = fail_task(worker, ETA)
     start(letter) if in_run else recover(dead_letter_id=letter.pk, user=operator)
 
-    assert (describe(letter), worker.claim(), list(claims.count_waiting())) == (("awaits_eta", DUE_AT, ""), [], [])
+    assert (describe(letter), worker.claim(), list(claims.count_waiting())) == (("queued", DUE_AT, ""), [], [])
     assert time_out(DUE_AT + HOUR / 2) == 0
     protocol.pass_time(7 * 86_400)
     (recovery,) = worker.claim()

@@ -56,7 +56,8 @@ BEGIN
                           f.source_reason, f.error_class, f.error_code, f.warning_codes,
                           CASE WHEN NOT f.is_new OR f.fingerprint IS NULL THEN f.dead_letter_id END) similar_letters
          WHERE CASE WHEN cardinality(similar_letters.ids) = 1 THEN true
-                    ELSE (SELECT d.is_changed FROM deadletters_decide(similar_letters.ids[1:1], p_now) d) END);
+                    ELSE (SELECT d.changes IS NOT NULL
+                            FROM deadletters_decide(similar_letters.ids[1:1], p_now, p_is_saving => true) d) END);
 END $$;
 
 -- Saves the latest failure of each letter as an occurrence.

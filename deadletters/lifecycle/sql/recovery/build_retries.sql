@@ -41,7 +41,7 @@ CREATE FUNCTION deadletters_build_retry_candidates(
     p_build text, p_source text, p_now timestamptz, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (dead_letter_id uuid, group_id uuid, can_start boolean) LANGUAGE sql STABLE AS $$
     SELECT l.dead_letter_id, f.group_id,
-           l.stream_id IS NULL OR NOT EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id))
+           l.stream_id IS NULL OR deadletters_get_earlier_letter(l.dead_letter_id) IS NULL
                                   AND NOT EXISTS (SELECT FROM deadletters_blocking_letter(l))
       FROM deadletters_group_fingerprints f
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version

@@ -113,7 +113,7 @@ BEGIN
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL AND l.last_event <> 'cancel'
            AND CASE WHEN sender.is_recovery_counted OR sender.kind = 'build_retry'
                     THEN NOT (p_is_enabled AND deadletters_is_still_wanted(l.dead_letter_id, sender.generation, p_now))
-                         OR l.stream_id IS NOT NULL AND EXISTS (SELECT FROM deadletters_get_earlier_letter(l.dead_letter_id)) END);
+                         OR l.stream_id IS NOT NULL AND deadletters_get_earlier_letter(l.dead_letter_id) IS NOT NULL END);
 END $$;
 
 -- Withdraws the queued recoveries of a run that must not send for a while, and makes their items wait again.

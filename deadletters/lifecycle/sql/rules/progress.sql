@@ -80,7 +80,7 @@ END $$;
 
 -- Returns what the recovery of a recovering letter is doing. Takes no locks.
 --
--- decision: a Decision (lifecycle/rules.py). error: that of the last attempt, not masked.
+-- decision: a Decision (models/decisions.py). error: that of the last attempt, not masked.
 -- due_at: the time of the next attempt. For 'sent', when the wait for a receipt ends, if there is one.
 CREATE FUNCTION deadletters_get_progress(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (decision text, due_at timestamptz, error text) LANGUAGE plpgsql STABLE{{by_key}} AS $$
@@ -93,14 +93,14 @@ BEGIN
     IF v_token.retry_error IS NOT NULL THEN
         RETURN QUERY SELECT 'retrying', v_token.due_at, v_token.retry_error;
     ELSIF v_token.due_at > p_now THEN
-        RETURN QUERY SELECT 'awaits_eta', v_token.due_at, NULL;
+        RETURN QUERY SELECT 'queued', v_token.due_at, NULL;
     ELSIF v_message.error IS NOT NULL AND v_token.sent_at IS NULL THEN
         RETURN QUERY SELECT 'retrying', v_message.scheduled_for, v_message.error;
     ELSIF v_message.is_idle IS NOT TRUE OR v_token.sent_at IS NOT NULL THEN
         RETURN QUERY SELECT 'sent', deadletters_get_receipt_deadline(l, {{outcome_timeout}}), NULL
                        FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter;
     ELSIF v_message.attempts > 0 AND v_message.scheduled_for > p_now THEN
-        RETURN QUERY SELECT 'delayed', v_message.scheduled_for, NULL;
+        RETURN QUERY SELECT 'queued', v_message.scheduled_for, NULL;
     ELSE
         RETURN QUERY SELECT 'queued', NULL::timestamptz, NULL;
     END IF;

@@ -70,7 +70,7 @@ CREATE FUNCTION deadletters_get_rejection(
            -- A run closes the items that it has skipped as duplicates, so it must not get another run's answer.
            ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
                    FROM deadletters_decide(ARRAY[p_letter], p_now) d
-                  WHERE NOT (d.decision IN ('due', 'in_run', 'requested') AND d.run_id IS NOT DISTINCT FROM p_run))
+                  WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run))
            END
       FROM letter
     OFFSET 0  -- Otherwise the rules are evaluated again wherever the caller mentions the result.

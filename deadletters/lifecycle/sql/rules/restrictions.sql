@@ -12,7 +12,7 @@ $$;
 -- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
 -- it has been copied to the letter. No row if the letter does not exist.
 --
--- restriction: the first Decision (models/decisions.py) that applies, or NULL. "Retry now" overrides all but holds and
+-- restriction: the first Decision or HoldReason that applies, or NULL. "Retry now" overrides all but holds and
 --     warnings. 'exhausted' comes last, because it is the only one that a build retry overrides.
 -- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
@@ -22,8 +22,7 @@ RETURNS TABLE (restriction text, hold_reason text, own_disposition integer, grou
 LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
-           WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
-           WHEN holder.group_id IS NOT NULL THEN 'group_held'
+           WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} OR holder.group_id IS NOT NULL THEN 'held'
            WHEN hold.reason <> 'exhausted' THEN hold.reason
            WHEN warned.restriction IS NOT NULL THEN warned.restriction
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
@@ -77,21 +76,21 @@ LANGUAGE sql STABLE AS $$
      LIMIT 1
 $$;
 
--- Returns the first letter of a letter's stream that is open or held, if that is an earlier one; else no row.
-CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS SETOF uuid
+-- Returns the first letter of a letter's stream that is open or held, if that is an earlier one; else NULL.
+CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS uuid
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
-    RETURN QUERY
-    SELECT first.dead_letter_id
-      FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
-     CROSS JOIN LATERAL (
-           SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
-            WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
-              AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-              AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
-            ORDER BY 1, 2, 3 LIMIT 1) first
-     WHERE (first.position, first.first_dead_lettered_at, first.dead_letter_id)
-           < (l.position, l.first_dead_lettered_at, l.dead_letter_id);
+    RETURN (
+        SELECT first.dead_letter_id
+          FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
+         CROSS JOIN LATERAL (
+               SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
+                WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
+                  AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+                  AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
+                ORDER BY 1, 2, 3 LIMIT 1) first
+         WHERE (first.position, first.first_dead_lettered_at, first.dead_letter_id)
+               < (l.position, l.first_dead_lettered_at, l.dead_letter_id));
 END $$;
 
 -- Returns whether a policy's recovery, or a retry on p_build, is still wanted. It ignores order, and the first

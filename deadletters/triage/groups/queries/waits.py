@@ -106,10 +106,9 @@ def count_waits(
     decisions = list(decide(list(letters), now=now or timezone.now()).values())
     sentences = describe_waits(decisions)
     for wait in decisions:
-        if wait.decision is not Decision.INACTIVE:  # It was recovered between the two queries.
-            letter = letters[wait.letter_id]
-            reason = (wait.decision, wait.kind, sentences[wait.letter_id])
-            alike[letter.group_id, letter.source, letter.message_type, reason].append(wait)
+        letter = letters[wait.letter_id]
+        reason = (wait.decision, wait.kind, sentences[wait.letter_id])
+        alike[letter.group_id, letter.source, letter.message_type, reason].append(wait)
 
     for waits in sorted(alike.values(), key=lambda waits: (not waits[0].needs_person, -len(waits), waits[0].decision)):
         newest = max(waits, key=lambda wait: letters[wait.letter_id].dead_lettered_at)

@@ -15,7 +15,7 @@ from deadletters.base.labels import display_name
 from deadletters.common.text import escape_controls
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.lifecycle.policies.decisions import LetterDecision
-from deadletters.models import Decision, DecisionKind
+from deadletters.models import Decision, DecisionKind, HoldReason
 from deadletters.models.recovery import DeployRetry
 from queues.db import fetch_all, uuid_array
 from queues.masking.text import mask_and_truncate
@@ -29,9 +29,6 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
         "Wait for the task’s result, or recover from the letter’s own page despite this warning: “%(fact)s”"
     ),
     (Decision.REFUSED, DecisionKind.NEEDS_PERSON): _("Remove the cause of this refusal, then recover: “%(fact)s”"),
-    (Decision.NEEDS_BUILD, DecisionKind.NEEDS_PERSON): _(
-        "Deploy a build that can run the task to all workers, or release the hold, because one refused it: “%(fact)s”"
-    ),
     (Decision.INSPECT, DecisionKind.NEEDS_PERSON): _(
         "Recover again or give up, because the last recovery was skipped: “%(fact)s”"
     ),
@@ -47,6 +44,12 @@ QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
 _QUOTING = {decision for decision, _kind in QUOTING_SENTENCES}
 _NAMING = (Decision.LINKED_TASK, Decision.STREAM_BLOCKED)
 
+_HOLD_NOTES: Mapping[str | None, Any] = {
+    HoldReason.RESTORED: _("The database was restored from a backup."),
+    HoldReason.UPGRADED: _("An upgrade held the task, because a mute, a resolution or a run no longer keeps it back."),
+    HoldReason.NO_OUTCOME: _("No result of the last recovery has arrived."),
+    HoldReason.NEEDS_BUILD: _("A worker could not run the task. Deploying another build to all workers ends the hold."),
+}
 _MANUAL_SENTENCES = {
     DeployRetry.ON: _("Deploy a fix or roll back. The task is sent once on each build on which it has not failed."),
     DeployRetry.NO_BUILD: _(
@@ -102,6 +105,12 @@ def _describe(wait: LetterDecision, fact: str) -> str:
         return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {
             "wait": _describe(wait._replace(kind=wait.decision.kind), fact)
         }
+    if wait.decision in (Decision.INSPECT, Decision.REFUSED) and wait.hold_reason in _HOLD_NOTES:
+        return f"{_HOLD_NOTES[wait.hold_reason]} {_describe_decision(wait, fact)}"
+    return _describe_decision(wait, fact)
+
+
+def _describe_decision(wait: LetterDecision, fact: str) -> str:
     if fact and (sentence := QUOTING_SENTENCES.get((wait.decision, wait.kind))):
         return str(sentence % {"fact": fact})
     if wait.decision is Decision.RUN_PAUSED and wait.needs_person:
@@ -112,7 +121,7 @@ def _describe(wait: LetterDecision, fact: str) -> str:
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
         return str(_MANUAL_SENTENCES.get(wait.deploy_retry, Decision.MANUAL.general_sentence))
     sentence = _describe_policy(wait) or str(wait.decision.general_sentence)
-    if wait.decision in (Decision.SCHEDULED, Decision.DUE, Decision.EXHAUSTED) and wait.deploy_retry in _LIMIT_NOTES:
+    if wait.decision in (Decision.SCHEDULED, Decision.EXHAUSTED) and wait.deploy_retry in _LIMIT_NOTES:
         return f"{sentence} {_LIMIT_NOTES[wait.deploy_retry]}"
     return sentence
 
@@ -122,7 +131,7 @@ def _describe_policy(wait: LetterDecision) -> str:
     limit = wait.max_recoveries
     if not limit or wait.policy_name is None:
         return ""
-    if wait.decision in (Decision.SCHEDULED, Decision.DUE):
+    if wait.decision is Decision.SCHEDULED:
         sentence = ngettext(
             "The policy “%(policy)s” will send the task again, at most %(limit)s time in all.",
             "The policy “%(policy)s” will send the task again, at most %(limit)s times in all.",

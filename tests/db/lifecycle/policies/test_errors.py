@@ -98,11 +98,14 @@ def test_unparsed_letter_waits_only_if_an_error_policy_could_apply():
     declined, other_error = create_due_letter(error=DECLINED), create_due_letter()
     other_type = create_due_letter(message_type="mail.send")
 
-    assert decide_letter(other_type).decision is Decision.DUE
+    assert decide_letter(other_type).may_send
     assert decide_letter(declined).decision is Decision.AWAITS_GROUP
 
     update_groups()
-    assert [decide_letter(letter).decision for letter in (declined, other_error)] == [Decision.MANUAL, Decision.DUE]
+    assert [decide_letter(letter).decision for letter in (declined, other_error)] == [
+        Decision.MANUAL,
+        Decision.SCHEDULED,
+    ]
 
 
 def test_error_that_sql_replaces_is_checked_before_sending():

@@ -153,4 +153,4 @@ def test_task_of_a_silent_worker_is_scheduled_for_the_end_of_its_wait(worker):
     assert worker.work() == []
     assert refreshed(letter).next_recovery_at == get_decision().waits_until
     assert get_decision().is_automatic
-    assert decide([letter.pk], now=letter.next_recovery_at)[letter.pk].decision is Decision.DUE
+    assert decide([letter.pk], now=letter.next_recovery_at)[letter.pk].may_send

@@ -199,7 +199,7 @@ def test_retry_now_does_not_release_a_letter_from_its_group(operator, recovering
     services.recover(dead_letter_id=letter.pk, user=operator)
     time_out(letter, sql)
 
-    assert decide([letter.pk], now=timezone.now())[letter.pk].decision is Decision.GROUP_HELD
+    assert decide([letter.pk], now=timezone.now())[letter.pk].decision is Decision.HELD
 
 
 @pytest.mark.parametrize(

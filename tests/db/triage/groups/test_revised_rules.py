@@ -83,7 +83,7 @@ def test_no_letter_escapes_a_hold_or_mute(fail, operator, admin_client, template
 
     assert len(urls) == groups_before
     assert FailureGroup.objects.count() == groups_after
-    assert set(get_decisions([*old, *new])) == {"group_held"}
+    assert set(get_decisions([*old, *new])) == {"held"}
     assert not FailureGroup.objects.filter(muted_until=None).exists()
     assert get_letter_group(old[-1]) == get_letter_group(new[0])
     assert sum(FailureGroup.objects.values_list("letters", flat=True)) == 5

@@ -49,7 +49,7 @@ def classify(**options):
     ("fields", "decision", "expected"),
     [
         ({"cause": "terminal"}, "manual", PERSON),
-        ({}, "unscheduled", PERSON),
+        ({}, "manual", PERSON),
         ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", PERSON),
         ({"warnings": IN_FLIGHT}, "in_flight", PERSON),
         ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", PERSON),

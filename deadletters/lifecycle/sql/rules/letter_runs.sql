@@ -1,0 +1,48 @@
+-- Find the runs that will send a letter. These functions take no locks.
+
+-- Returns the started run that will send a letter, apart from a policy's run; else no row. A paused one comes last.
+CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz)
+RETURNS TABLE (
+    run_id uuid, starts_at timestamptz, is_build_retry boolean, is_paused boolean, has_paused_itself boolean, is_duplicate boolean
+) LANGUAGE plpgsql STABLE{{by_key}} AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    SELECT r.run_id, r.starts_at, r.kind = 'build_retry', r.state = 'paused', r.pause_reason <> '', i.reason = 'duplicate'
+      FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
+     CROSS JOIN LATERAL (
+           SELECT * FROM deadletters_recovery_runs r
+            WHERE r.run_id = i.run_id AND r.starts_at IS NOT NULL AND r.finished_at IS NULL AND r.stop_reason = ''
+              AND NOT r.has_gate LIMIT 1) r
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
+     WHERE CASE
+           WHEN i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
+           WHEN r.kind = 'manual' THEN (
+                SELECT c.rejection IS NULL FROM deadletters_get_rejection(
+                       p_letter, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
+           WHEN r.kind = 'build_retry' THEN
+                (l.cycle, l.row_version) = (i.cycle, i.row_version) AND deadletters_is_still_wanted(p_letter, r.generation, p_now)
+           ELSE (l.operator_disposition = {{Disposition.RETRY_NOW}} OR r.state = 'paused')
+                AND (SELECT x.restriction FROM deadletters_get_restriction(p_letter, p_now) x) IS NULL END
+     ORDER BY r.state = 'paused', r.starts_at
+     LIMIT 1;
+END $$;
+
+-- Returns the latest run of the policies for a group and source, or no row. See recovery/gate.py.
+--
+-- run_id: NULL if the run has ended. Its times still count, so that the next run does not send a canary early.
+-- has_letter: p_letter waits in the run. is_duplicate: it waits for a newer identical call.
+CREATE FUNCTION deadletters_get_gate(p_group uuid, p_source text, p_letter uuid DEFAULT NULL)
+RETURNS TABLE (
+    run_id uuid, is_paused boolean, interrupted_at timestamptz, opened_at timestamptz, next_canary_at timestamptz,
+    has_letter boolean, is_duplicate boolean
+) LANGUAGE sql STABLE AS $$
+    SELECT r.active_id, r.state = 'paused', r.interrupted_at, r.opened_at, r.next_canary_at,
+           i.state = 'waiting' OR i.reason = 'duplicate', i.reason = 'duplicate'
+      FROM (SELECT *, CASE WHEN r.finished_at IS NULL AND r.stop_reason = '' THEN r.run_id END AS active_id
+              FROM deadletters_recovery_runs r
+             WHERE r.group_id = p_group AND r.kind = 'schedule' AND r.has_gate IS TRUE AND r.sources = ARRAY[p_source]
+             ORDER BY r.created_at DESC LIMIT 1) r
+      LEFT JOIN LATERAL (
+           SELECT * FROM deadletters_recovery_items i WHERE i.dead_letter_id = p_letter AND i.run_id = r.active_id LIMIT 1) i ON true
+$$;
