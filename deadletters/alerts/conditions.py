@@ -158,7 +158,7 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     runs = (
         sources.get_runs(rule.source or None)
         .filter(has_stopped | Q(state=RunState.PAUSED) & ~Q(pause_reason=""))
-        .exclude(stop_reason=StopReason.BY_USER)
+        .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])  # An incident reports the latter.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
     # A policy takes the letters of its own run up again, or their incident reports them.
