@@ -299,17 +299,19 @@ def test_source_with_receipts_opens_its_gate_only_after_one(settings):
 def test_imported_letter_stays_first_in_its_stream_if_the_error_returns(settings):
     connector = configure_memory_connector(settings, {"RECEIPTS": True})
     create_policy(source="memory")
-    for body in (b"1", b"2", b"3"):
-        connector.add(stream="a", body=body)
+    for number in range(1, 9):
+        connector.add(stream="a", body=b"%d" % number)
     run_schedule(after=MINUTE)
     confirm_recovery(connector.redelivered[0].token)
     settle()
-    connector.fail_again(connector.redelivered[1])
+    for message in connector.redelivered[1:]:
+        connector.fail_again(message)
+    connector.redelivered.clear()
     settle()
 
     run_schedule(after=5 * MINUTE)
 
-    assert [message.body for message in connector.redelivered] == [b"1", b"2", b"2"]
+    assert [message.body for message in connector.redelivered] == [b"2"]
 
 
 def test_letter_without_an_outcome_holds_up_no_other():
