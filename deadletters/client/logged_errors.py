@@ -7,7 +7,6 @@ from deadletters.common.failures.reasons import SourceReason
 
 REASONS = {"all": SourceReason.ERROR_LOGGED, "exceptions": SourceReason.EXCEPTION_LOGGED, "none": None}
 """The values of the option, with the reason of the letters that each gives."""
-DEFAULT = "exceptions"
 
 
 def check(option: Any) -> None:

@@ -5,8 +5,15 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, NamedTuple
 from uuid import UUID
 
-from deadletters.client.messaging.messages import BY_NAME_HEADER, CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
+from deadletters.client.messaging.messages import (
+    BY_NAME_HEADER,
+    CELERY_FORMAT,
+    ERROR_HEADER,
+    PARAMETERS_HEADER,
+    REASON_HEADER,
+)
 from deadletters.common import typed_json
+from deadletters.common.error_digests import digest_error
 from deadletters.common.tokens import parse_token
 from deadletters.connectors import Redelivery
 from deadletters.connectors.registry import get_connector
@@ -34,7 +41,8 @@ SELECT t.secret, l.source_table AS source, l.message_type AS type, l.destination
        t.sent_at IS NOT NULL AS was_sent,
        l.origin ->> 'message_format' AS message_format, t.by_name,
        CASE WHEN NOT t.by_position THEN l.metadata ->> 'parameters' END AS parameters,
-       CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END AS reason
+       CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END AS reason,
+       CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.error_text END AS error_text
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
@@ -62,12 +70,15 @@ class _Letter(NamedTuple):
     by_name: bool
     parameters: str | None
     reason: str | None
+    error_text: str | None
 
     def add_headers(self, headers: dict[str, Any]) -> dict[str, Any]:
         """Add what a Celery worker must know about the letter to the stored headers. Both are `typed_json`."""
         facts = {REASON_HEADER: self.reason, BY_NAME_HEADER: "1" if self.by_name else None}
         if self.message_format == CELERY_FORMAT:
             facts[PARAMETERS_HEADER] = self.parameters
+        if self.error_text:
+            facts[ERROR_HEADER] = digest_error(self.error_text)
         added = {name: value for name, value in facts.items() if value}
         if headers.keys() == {"$pairs"}:
             return {"$pairs": [*headers["$pairs"], *map(list, added.items())]}

@@ -91,7 +91,6 @@ class TaskCount(models.Model):
         last_success_at: When a heartbeat last reported a run that returned.
         started_at: No outcome is older than this. None means `hour`.
         logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
-        without_exception: Those of them that got no letter only because they had no exception.
         succeeded_since_failure: The successes in the batches that began after `failure_reported_at`. The order of
             outcomes within a batch, or in batches that overlap, is unknown.
     """
@@ -104,7 +103,6 @@ class TaskCount(models.Model):
     failed = models.BigIntegerField()
     failed_attempts = models.BigIntegerField(db_default=0)
     logged_error = models.BigIntegerField()
-    without_exception = models.BigIntegerField(db_default=0)
     succeeded_since_failure = models.BigIntegerField()
     started_at = models.DateTimeField(null=True)
     failure_reported_at = models.DateTimeField(null=True)

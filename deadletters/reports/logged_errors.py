@@ -3,7 +3,7 @@
 import glob
 import json
 import shlex
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
@@ -23,8 +23,7 @@ from queues.masking.text import mask_text
 
 MAX_LISTED_TASKS = 20
 
-# A source's options are those of its live workers, and of the newest one in case none is live. Once all of them capture
-# exceptions, only the errors without one are counted.
+# A source's options are those of its live workers, and of the newest one in case none is live.
 _SOURCES_SQL = f"""
 WITH sources AS (
     SELECT * FROM (SELECT name FROM deadletters_remote_sources UNION SELECT unnest(%(connectors)s::text[])) s
@@ -44,18 +43,15 @@ SELECT s.name AS source, o.*, t.*
                                    ORDER BY 1 DESC LIMIT %(variants)s))
             GROUP BY pair ORDER BY max(id) DESC, (array_agg(n ORDER BY id DESC))[1] LIMIT %(patterns)s
        )
-       SELECT bool_and(fail_on_logged_exception IS NOT FALSE) IS TRUE AS captures_exceptions,
-              count(fail_on_logged_exception) > 0 AS has_old_clients,
+       SELECT count(fail_on_logged_exception) > 0 AS has_old_clients,
               count(DISTINCT patterns_hash) > %(variants)s AS has_more_patterns,
               ARRAY(SELECT ARRAY[pair ->> 0, pair ->> 1] FROM patterns) AS pairs
          FROM workers
        ) o, LATERAL (
        SELECT array_agg(task) AS tasks, array_agg(total) AS totals, array_agg(last_logged_at) AS times
-         FROM (SELECT task, max(last_logged_at) AS last_logged_at,
-                      sum(CASE WHEN o.captures_exceptions THEN without_exception ELSE logged_error END)::bigint AS total
+         FROM (SELECT task, max(last_logged_at) AS last_logged_at, sum(logged_error)::bigint AS total
                  FROM deadletters_task_counts
                 WHERE source = s.name AND logged_error > 0 AND hour >= now() - %(retention)s
-                  AND (without_exception > 0 OR NOT o.captures_exceptions)
                 GROUP BY task ORDER BY total DESC, task LIMIT %(tasks)s) c
        ) t
  ORDER BY s.name
@@ -113,22 +109,15 @@ class LoggedErrors:
 
     @property
     def opt_in_line(self) -> OptionLine:
-        return self._format_option((row.task for row in self.tasks), "all")
+        return self._format_option("all")
 
     @property
     def opt_out_line(self) -> OptionLine:
-        return self.format_opt_out(row.task for row in self.tasks)
+        return self._format_option("none")
 
-    def is_opted_out(self, task: str) -> bool:
-        pattern = match_names([task], self.option).names.get(task)
-        return pattern is not None and self.option[pattern] == "none"
-
-    def format_opt_out(self, tasks: Iterable[str]) -> OptionLine:
-        """Return the masked line that opts out exactly these tasks, and keeps the workers' other patterns."""
-        return self._format_option(tasks, "none")
-
-    def _format_option(self, tasks: Iterable[str], choice: str) -> OptionLine:
-        added = dict.fromkeys(sorted(glob.escape(mask_text(task)) for task in tasks), choice)
+    def _format_option(self, choice: str) -> OptionLine:
+        """Return the masked line that names exactly the listed tasks, and keeps the workers' other patterns."""
+        added = dict.fromkeys(sorted(glob.escape(mask_text(row.task)) for row in self.tasks), choice)
         name = "logged_errors"
         value = logged_errors.merge(added, {mask_text(pattern): each for pattern, each in self.option.items()})
         if (options := getattr(settings, "OPTIONS_FROM_ENVIRONMENT", {}).get(self.source)) is not None:
@@ -141,7 +130,7 @@ class LoggedErrors:
         return OptionLine(f"{name}={value!r}", "connect")  # A second call would replace the first one's options.
 
 
-def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS) -> list[LoggedErrors]:
+def list_logged_errors(source: str | None = None) -> list[LoggedErrors]:
     """Describe each source that can have workers, or only the named one, in one query."""
     params = {
         "source": source,
@@ -149,7 +138,7 @@ def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS)
         "variants": MAX_VARIANTS,
         "retention": RETENTION,
         "patterns": MAX_PATTERNS,
-        "tasks": max_tasks,
+        "tasks": MAX_TASKS,
     }
     return [
         LoggedErrors(

@@ -16,9 +16,9 @@ _WILDCARDS = re.compile(r"\[(?:.*\]|.*)|[*?]", re.DOTALL)
 
 
 class Matches(NamedTuple):
-    """The names that match, each with its first pattern. Unless `is_complete`, there may be others."""
+    """The names that match. Unless `is_complete`, there may be others."""
 
-    names: dict[str, str]
+    names: set[str]
     is_complete: bool
 
 
@@ -27,19 +27,17 @@ def match_names(names: Collection[str], patterns: Iterable[str]) -> Matches:
     deadline = thread_time() + MATCH_SECONDS
     # A name can match only if it contains the pattern's longest plain text, which is much quicker to test.
     literals = {pattern: max(_WILDCARDS.split(pattern), key=len) for pattern in patterns}
-    matched = {name: name for name in names if literals.get(name) == name}
-    positions = {pattern: position for position, pattern in enumerate(literals)}
+    matched = {name for name in names if literals.get(name) == name}
     all_names = "\n".join(names)
     expressions = []
     for pattern, literal in literals.items():
         if thread_time() > deadline:
             return Matches(matched, is_complete=False)
         if names and literal != pattern and literal in all_names:
-            expressions.append((pattern, literal, re.compile(translate(pattern))))
+            expressions.append((literal, re.compile(translate(pattern))))
     for name in names if expressions else ():
         if thread_time() > deadline:
             return Matches(matched, is_complete=False)
-        candidates = (pattern for pattern, literal, regex in expressions if literal in name and regex.match(name))
-        if first := next(candidates, None):
-            matched[name] = min(first, matched.get(name, first), key=positions.__getitem__)
+        if any(literal in name and regex.match(name) for literal, regex in expressions):
+            matched.add(name)
     return Matches(matched, is_complete=True)

@@ -15,4 +15,4 @@ app.conf.update(
 if os.environ.get("DEADLETTERS_TOKEN"):
     from deadletters.client import connect
 
-    connect(app, spool_dir=Path(os.environ["BENCH_DIR"]) / "spool")
+    connect(app, spool_dir=Path(os.environ["BENCH_DIR"]) / "spool", logged_errors={"bench.send_receipt": "exceptions"})

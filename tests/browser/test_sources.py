@@ -43,7 +43,7 @@ def test_added_source_keeps_its_token_on_the_page_while_the_heartbeat_is_confirm
     page.get_by_role("button", name="Add a source").click()
     expect(page.locator("[data-health=connecting]")).to_be_visible()
     authenticate(page.locator("#source-token").inner_text())
-    add_counts("billing", {"x" * 300: {"logged_error": 1, "without_exception": 1}})
+    add_counts("billing", {"x" * 300: {"logged_error": 1}})
     create_worker("billing", name="x" * 200, build="x" * 150, dropped=1)
 
     expect(page.locator(".source-connected")).to_be_visible()

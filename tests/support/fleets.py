@@ -49,7 +49,7 @@ def prepare_readers(user: Any) -> dict[str, Callable[[], object]]:
     """Create letters of the fleet's source, and return the functions that read its workers, by name."""
     client, worker = Client(), RemoteWorker()
     client.force_login(user)
-    worker.beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1, "without_exception": 1}})
+    worker.beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1}})
     letter = worker.fail(message_format="celery", source_reason="exception_logged")
     recover(dead_letter_id=worker.fail(id="waiting").pk, user=user)
     update_groups()

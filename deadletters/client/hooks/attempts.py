@@ -37,6 +37,7 @@ from deadletters.client.hooks.chords import avoid_second_count
 from deadletters.client.logs import log_hook_errors
 from deadletters.client.messaging.messages import (
     BY_NAME_HEADER,
+    ERROR_HEADER,
     PARAMETERS_HEADER,
     PERIODIC_HEADER,
     RECOVERED_TASK_HEADER,
@@ -71,9 +72,8 @@ REUSED_ID_WARNING = LetterWarning(
 )
 RECOVERY_LOGGED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN,
-    "A recovery of this task logged an error and returned, so the work may have been done. If the error is harmless, "
-    'choose "Accept logged errors" when you recover other letters of this task. If it is real, set the task to '
-    '"all" in the option logged_errors.',
+    "A recovery of this task logged the letter's error and returned, so some or all of the work may have been done. "
+    "If the error is harmless, give up the letter.",
 )
 RESENT_WARNING = LetterWarning(
     WarningCode.HAS_COPY, "The task sent another task with the same name. If that was a retry, it may do the work."
@@ -113,8 +113,6 @@ class Outcome:
     retry_error: str = field(default="", repr=False)
     logged_warning: str = ""
     """The first warning or error that a recovered or redelivered task logged before it returned."""
-    lacks_exception: bool = False
-    """The task's logged error would have made a letter if it had had an exception."""
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
@@ -128,7 +126,7 @@ class Outcome:
 
         A redelivery that logs a warning may have found a dead worker's lock. A recovery's receipt shows its warning.
         """
-        return self.has_logged_error or (recovery is None and bool(self.logged_warning))
+        return recovery is None and (self.has_logged_error or bool(self.logged_warning))
 
     def dump(self) -> str:
         failure = self.failure and [self.failure.text, self.failure.structure()]
@@ -179,9 +177,9 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
-        keeps_records = self.logged_reason is not None or self.recovery is not None
+        digests = self.recovery.error_digests if self.recovery else ""
         keeps_warning = self.follows_delivery or self.recovery is not None
-        errors = CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors, keeps_warning)
+        errors = CaughtErrors(self.logged_reason, self.earlier_error, self.excluded_errors, keeps_warning, digests)
         previous_errors = current_errors.set(errors)
         try:
             yield
@@ -335,6 +333,7 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     task_id = str(_get_fields(headers, body).get("id"))
     if task_id in (attempt.task_id, recovery.task_id) or _contains_signature(body, recovery.task_id):
         headers.update({TOKEN_HEADER: recovery.token, RECOVERED_TASK_HEADER: recovery.task_id})
+        headers[ERROR_HEADER] = recovery.error_digests
         if recovery.is_replacement or (sender, task_id) != (attempt.task_name, attempt.task_id):
             headers[REPLACEMENT_HEADER] = task_id
         elif recovery.parameters:
@@ -452,19 +451,12 @@ def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> 
     has_logged_error = errors.has_logged and has_returned
     if errors.chosen is None:
         return Outcome(state, has_logged_error=has_logged_error)
-    if errors.chosen.record is None:
-        reason, warning = SourceReason.FAILURE_REPORTED, CAUGHT_WARNING
-    elif attempt.logged_reason is SourceReason.ERROR_LOGGED:
-        reason, warning = SourceReason.ERROR_LOGGED, CAUGHT_WARNING
-    elif attempt.logged_reason is SourceReason.EXCEPTION_LOGGED and errors.chosen.error is not None:
-        reason, warning = SourceReason.EXCEPTION_LOGGED, CAUGHT_WARNING
-    elif attempt.recovery is None:
-        return Outcome(state, has_logged_error=has_logged_error, lacks_exception=True)
-    elif has_returned:
-        reason, warning = SourceReason.RECOVERY_LOGGED_ERROR, RECOVERY_LOGGED_WARNING
-    else:  # A recovery that raises Ignore reopens its letter anyway.
-        return Outcome(state)
-    if is_terminal(errors.chosen.error) and reason is not SourceReason.RECOVERY_LOGGED_ERROR:  # That holds the letter.
+    reason, warning = errors.chosen.reason, CAUGHT_WARNING
+    if reason is SourceReason.RECOVERY_LOGGED_ERROR:
+        if not has_returned:  # A recovery that raises Ignore reopens its letter anyway.
+            return Outcome(state)
+        warning = RECOVERY_LOGGED_WARNING
+    elif is_terminal(errors.chosen.error):
         reason = SourceReason.TERMINAL
     warnings = (warning, RESENT_WARNING) if attempt.published else (warning,)
     return Outcome(

@@ -4,7 +4,7 @@ import inspect
 import logging
 import sys
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import dropwhile, takewhile
 from traceback import walk_stack
 from types import FrameType
@@ -14,8 +14,10 @@ from celery import Task
 
 from deadletters.client.error_classes import list_error_classes
 from deadletters.client.logs import log_hook_errors
+from deadletters.common.error_digests import contains_error
 from deadletters.common.exceptions import LoggedError, ReportedFailure
 from deadletters.common.failures.failure import Failure, attribution, get_active_contexts
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.log_records import RecordFactory
 from deadletters.common.text import excerpt, safe_str, unprintable
 
@@ -32,13 +34,14 @@ current_errors: ContextVar["CaughtErrors | None"] = ContextVar("caught_errors", 
 
 @dataclass
 class CaughtError:
-    """A logging call or, without a `record`, a call to `report_failure()`. Nothing is formatted until the task ends."""
+    """A logging call or, without a `record`, a call to `report_failure()`."""
 
+    reason: SourceReason
     error: BaseException | None
-    record: logging.LogRecord | None
-    text: str
     stack: Stack
-    contexts: tuple[Any, ...]
+    record: logging.LogRecord | None = None
+    text: str = ""
+    contexts: tuple[Any, ...] = field(default_factory=get_active_contexts)
 
     @property
     def rank(self) -> tuple[bool, bool]:
@@ -64,17 +67,19 @@ class CaughtErrors:
     """The errors of one attempt. The last one with the highest rank is usually the one at which the task gave up.
 
     Attributes:
-        keeps_records: Whether a logged error can become a letter. Otherwise it only sets `has_logged`.
+        logged_reason: See `Attempt`. A logged error that is no failure only sets `has_logged`.
         earlier_error: See `Attempt`.
         excluded_errors: See `Attempt`. They are passed over here, so that they cannot displace another error.
         keeps_warning: Whether to keep the first record of level WARNING or above, in `warning`.
+        error_digests: In a recovery, the letter's error. Logging that error is a failure of any task.
         task: The task, for as long as it runs.
     """
 
-    keeps_records: bool
+    logged_reason: SourceReason | None
     earlier_error: BaseException | None
     excluded_errors: frozenset[str] = frozenset()
     keeps_warning: bool = False
+    error_digests: str = ""
     task: Task | None = None
     warning: logging.LogRecord | None = None
     has_logged: bool = False
@@ -84,7 +89,7 @@ class CaughtErrors:
     def add_record(self, record: logging.LogRecord) -> None:
         if self.keeps_warning and self.warning is None and _is_own_code(self.task, _get_stack()):
             self.warning = record
-        if record.levelno < logging.ERROR or (self.has_logged and not self.keeps_records):
+        if record.levelno < logging.ERROR or (self.has_logged and not self.logged_reason and not self.error_digests):
             return
         stack = _get_stack()
         if not _is_own_code(self.task, stack):
@@ -93,8 +98,16 @@ class CaughtErrors:
         values = [*(record.exc_info or ()), record.msg, *(record.args if type(record.args) is tuple else ())]
         # isinstance() would evaluate a lazy object.
         error = next((value for value in values if issubclass(type(value), BaseException)), self.get_handled_error())
-        if self.keeps_records and not self.is_excluded(error):
-            self.add(error, stack, record=record)
+        if not self.is_excluded(error):
+            self.add_if_failure(error, stack, record)
+
+    def add_if_failure(self, error: Any, stack: Stack, record: logging.LogRecord) -> None:
+        if self.logged_reason and (error is not None or self.logged_reason is SourceReason.ERROR_LOGGED):
+            self.add(CaughtError(self.logged_reason, error, stack, record))
+        elif self.error_digests and self.chosen is None:
+            caught = CaughtError(SourceReason.RECOVERY_LOGGED_ERROR, error, stack, record)
+            if contains_error(self.describe(caught).text, self.error_digests):
+                self.add(caught)
 
     def format_warning(self) -> str:
         if self.warning is None:
@@ -107,9 +120,8 @@ class CaughtErrors:
     def is_excluded(self, error: Any) -> bool:
         return bool(self.excluded_errors and self.excluded_errors.intersection(list_error_classes(error)))
 
-    def add(self, error: Any, stack: Stack, *, record: logging.LogRecord | None = None, text: str = "") -> None:
-        caught = CaughtError(error, record, text, stack, get_active_contexts())
-        if self.first is None or (record is not None and self.first.record is record):  # We may have two factories.
+    def add(self, caught: CaughtError) -> None:
+        if self.first is None or (caught.record and self.first.record is caught.record):  # We may have two factories.
             self.first = caught
         if self.chosen is None or caught.rank >= self.chosen.rank:
             self.chosen = caught
@@ -140,9 +152,9 @@ def report_failure(error: BaseException | str | None = None) -> None:
     exception = error if isinstance(error, BaseException) else errors.get_handled_error()
     text = "" if error is None or error is exception else safe_str(error)
     if not errors.is_excluded(exception):
-        errors.add(exception, _get_stack(), text=text)
+        errors.add(CaughtError(SourceReason.FAILURE_REPORTED, exception, _get_stack(), text=text))
     elif text:  # The description is of another failure, such as that of the clean-up.
-        errors.add(None, _get_stack(), text=text)
+        errors.add(CaughtError(SourceReason.FAILURE_REPORTED, None, _get_stack(), text=text))
 
 
 @log_hook_errors

@@ -40,6 +40,7 @@ from deadletters.client.messaging.binding import ArgumentsMoved, SignatureChange
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import (
     BY_NAME_HEADER,
+    ERROR_HEADER,
     EXPECTED_KEY,
     PARAMETERS_HEADER,
     REASON_HEADER,
@@ -225,6 +226,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     self.extend_time_limits()
             self.request_dict.pop(PARAMETERS_HEADER, None)
             self.request_dict.pop(BY_NAME_HEADER, None)
+            self.request_dict.pop(ERROR_HEADER, None)
             self.recovery = self.recovery._replace(parameters=self.parameters)
 
     def extend_time_limits(self) -> None:
@@ -545,8 +547,6 @@ class CapturingRequest(Request):  # type: ignore[misc]
         counter = self.consumer.capture.counter
         if outcome.has_logged_error and CAUGHT_WARNING not in outcome.warnings:
             counter.add(self.type, "logged_error")
-            if outcome.lacks_exception:
-                counter.add(self.type, "without_exception")
         elif outcome.state == states.SUCCESS:
             counter.add(self.type, "succeeded")
         elif outcome.state == states.FAILURE:

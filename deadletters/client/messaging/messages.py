@@ -43,6 +43,8 @@ BY_NAME_HEADER = "deadletters-by-name"
 """Present if a person has confirmed those names, so that arguments may move to keep them."""
 REASON_HEADER = "deadletters-reason"
 """The `SourceReason` of a recovered task's last failure. A dashboard that sends it also accepts refusals."""
+ERROR_HEADER = "deadletters-error-digests"
+"""Identifies the error of a recovered task's letter. See `common.error_digests`."""
 ORIGINAL_PROPERTY = "deadletters"
 """The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
 
@@ -114,6 +116,7 @@ class Recovery(NamedTuple):
     parameters: str = ""
     """The names to which this worker has bound the call. A retry needs them, because it may reach another release."""
     by_name: bool = False
+    error_digests: str = ""
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> "Recovery | None":
@@ -122,7 +125,8 @@ class Recovery(NamedTuple):
         recovered_id = headers.get(RECOVERED_TASK_HEADER) or task_id  # Missing if the task had no readable ID.
         is_replacement = task_id is not None and headers.get(REPLACEMENT_HEADER) == task_id
         if token and isinstance(token, str) and (is_replacement or recovered_id == task_id):
-            return cls(token, recovered_id, is_replacement, by_name=BY_NAME_HEADER in headers)
+            digests = str(headers.get(ERROR_HEADER, ""))
+            return cls(token, recovered_id, is_replacement, by_name=BY_NAME_HEADER in headers, error_digests=digests)
         return None
 
 

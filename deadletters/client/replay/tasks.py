@@ -21,6 +21,7 @@ from deadletters.client.replay.exports import JSON, PICKLE_WARNING, USE_PAYLOAD,
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.exceptions import CannotReplay, NoHandler
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.introspect import class_name
 from deadletters.common.log_records import RecordFactory
 
@@ -60,7 +61,8 @@ def prepare_task(
     }
 
     def call_task(_deadline: float | None) -> object:
-        errors = CaughtErrors(keeps_records=not accept_logged_errors, earlier_error=sys.exception(), task=task)
+        logged_reason = None if accept_logged_errors else SourceReason.ERROR_LOGGED
+        errors = CaughtErrors(logged_reason, earlier_error=sys.exception(), task=task)
         RecordFactory.install()
         current_errors.set(errors)  # `Replay.run` has copied the context.
         result = _apply_task(task, args, kwargs, options)

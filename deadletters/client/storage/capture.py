@@ -87,8 +87,8 @@ class Options:
     Attributes:
         exclude: Names of tasks that are not captured, in which `*` matches any text. Also exception classes, or their
             dotted paths, that make no letter.
-        logged_errors: Which errors give a letter to a task that logs them and returns, by task pattern: "all", "none",
-            or by default "exceptions", which are those with an exception. The first pattern that matches decides.
+        logged_errors: Which errors give a letter to a task that logs them and returns, by task pattern: "all",
+            "exceptions", which are those with an exception, or by default "none". The first matching pattern decides.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
@@ -136,7 +136,7 @@ class Options:
     def merged_logged_errors(self) -> dict[str, str]:
         """`logged_errors`, with the effect of the options that it has replaced."""
         lists = logged_errors.convert_lists(self.ignore_logged_errors, self.fail_on_logged_error)
-        others = {"*": "none"} if self.fail_on_logged_exception is False else {}
+        others = {"*": "exceptions"} if self.fail_on_logged_exception else {}
         return logged_errors.merge(self.logged_errors, lists, others)
 
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
@@ -145,7 +145,7 @@ class Options:
         for pattern, value in self.merged_logged_errors.items():
             if any(fnmatchcase(name, pattern) for name in names):
                 return logged_errors.REASONS[value]
-        return logged_errors.REASONS[logged_errors.DEFAULT]
+        return None
 
     def describe_replaced(self) -> str:
         """Return a warning about the replaced options that are set, or "" if there are none."""
@@ -154,7 +154,7 @@ class Options:
             return ""
         advice = f"Set logged_errors={self.merged_logged_errors!r} instead."
         if not self.merged_logged_errors:
-            advice = "Logged exceptions now give letters by default, so logged_errors need not be set."
+            advice = "Logged errors give no letters by default, so logged_errors need not be set."
         return f"Remove {' and '.join(names)} from the options, which a later version will refuse. {advice}"
 
     def _check_lists(self) -> None:

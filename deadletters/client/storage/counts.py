@@ -25,7 +25,7 @@ class TaskCounter:
         self.waiting_since: dict[str, float] = {}
         self.batch_since: list[float] = []
 
-    def add(self, task_name: str, kind: Literal["succeeded", "failed", "logged_error", "without_exception"]) -> None:
+    def add(self, task_name: str, kind: Literal["succeeded", "failed", "logged_error"]) -> None:
         with self.lock:
             name = task_name[:MAX_NAME_LENGTH]
             self.waiting_since.setdefault(name, time.monotonic())

@@ -12,7 +12,7 @@ from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.models import SourceWorker, TaskCount
 from queues.db import execute
 
-COUNT_FIELDS = ("succeeded", "failed", "logged_error", "without_exception")
+COUNT_FIELDS = ("succeeded", "failed", "logged_error")
 """The counts that a client reports. The built-in queues also count `failed_attempts`."""
 RETENTION = timedelta(days=7)
 MAX_TASKS = 2_000

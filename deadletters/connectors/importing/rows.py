@@ -13,6 +13,7 @@ from uuid_utils.compat import uuid7
 from deadletters.client.messaging.messages import (
     BY_NAME_HEADER,
     CELERY_FORMAT,
+    ERROR_HEADER,
     PARAMETERS_HEADER,
     REASON_HEADER,
     is_sent_by_beat,
@@ -163,7 +164,7 @@ class RowBuilder:
         headers = {
             key: value
             for key, value in message.headers.items()
-            if key not in (TOKEN_HEADER, PARAMETERS_HEADER, BY_NAME_HEADER, REASON_HEADER)
+            if key not in (TOKEN_HEADER, PARAMETERS_HEADER, BY_NAME_HEADER, REASON_HEADER, ERROR_HEADER)
         }
         hidden = _list_hidden(arrival)
         if arrival.task or message.message_format == CELERY_FORMAT:

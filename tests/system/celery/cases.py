@@ -367,7 +367,8 @@ case("expired_and_revoked", NEVER_RUNS, lambda s: send_revoked(s).set(expires=in
 
 # Errors that a task catches
 LOGS = fails(reason="error_logged", has_warning=True)
-case("caught_and_opted_out", RUNS_ONCE, lambda s: s("catch"))
+case("fall_back_then_fail", FAILS_PLAINLY)
+case("caught_and_logged", RUNS_ONCE, lambda s: s("catch"))
 case("caught_and_reported", fails(reason="failure_reported", has_warning=True), lambda s: s("catch", reports=True))
 case(
     "caught_in_chain",

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("setup", [Setup("prefork", version="oldest", reporting="http"), Setup("threads")], ids=str)
 def test_expected_errors_are_marked_excluded_ones_make_no_letter_and_all_are_counted(deploy, setup):
-    project = Project(deploy, setup, logged_errors={"reserve": "all", "*": "none"})
+    project = Project(deploy, setup, logged_errors={"reserve": "all"})
 
     def run(name, *steps, attempts=1):
         project.wait_for("task_postrun", task_id := project.send(name, args=steps), attempts)
@@ -49,7 +49,7 @@ def test_expected_errors_are_marked_excluded_ones_make_no_letter_and_all_are_cou
         ("autoretry_expectedly", 0, 1, 0),
         ("fail", 0, 1, 0),
     }
-    assert SourceWorker.objects.get().logged_errors == [["reserve", "all"], ["*", "none"]]
+    assert SourceWorker.objects.get().logged_errors == [["reserve", "all"]]
 
 
 @pytest.mark.parametrize(("name", "letters"), [("celery.exceptions.NotRegistered", 0), ("builtins.KeyError", 1)])

@@ -36,7 +36,7 @@ def test_a_workflow_continues_once_however_later_recoveries_end(deploy, setup):
         eventually(DeadLetter.objects.exclude(recovery_status=RecoveryStatus.RECOVERING).exists, "the recovery ends")
         return DeadLetter.objects.values_list("recovery_status", "source_reason").get()
 
-    assert recover("logs") == (RecoveryStatus.HELD, "recovery_logged_error")
+    assert recover("retries") == (RecoveryStatus.HELD, "recovery_logged_error")
     assert recover("dies") == (RecoveryStatus.PENDING, "worker_lost")
     deployment.fix()
     assert recover("retries")[0] == RecoveryStatus.RECOVERED
@@ -82,8 +82,8 @@ def test_a_task_that_only_logged_a_warning_runs_again_after_reopening(deploy):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", [Setup("prefork", reporting="http"), Setup("threads")], ids=str)
-def test_any_task_that_logs_an_exception_gets_a_letter_unless_it_is_opted_out(deploy, setup):
-    project = Project(deploy, setup, logged_errors={"mail.send": "none"})
+def test_a_task_that_logs_an_exception_gets_a_letter_only_if_the_option_names_it(deploy, setup):
+    project = Project(deploy, setup, logged_errors={"catch": "exceptions"})
     for name in ("mail.send", "log_without_exception", "catch"):
         project.wait_for("task_postrun", task_id := project.send(name))
 
@@ -95,5 +95,5 @@ def test_any_task_that_logs_an_exception_gets_a_letter_unless_it_is_opted_out(de
 
     project.deployment.stop_worker()
     (errors,) = list_logged_errors(letter.source_table)
-    assert (DeadLetter.objects.count(), errors.option) == (1, {"mail.send": "none"})
-    assert [row.task for row in errors.tasks] == ["log_without_exception"]
+    assert (DeadLetter.objects.count(), errors.option) == (1, {"catch": "exceptions"})
+    assert [row.task for row in errors.tasks] == ["log_without_exception", "mail.send"]

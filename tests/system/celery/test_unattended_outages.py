@@ -105,7 +105,7 @@ def night(deploy, settings, dashboard_url):
         }
         bootstrap.create_default_alert_rules()
         setup = Setup("prefork", reporting="http")
-        deployment = deploy(setup, logged_errors={})
+        deployment = deploy(setup, logged_errors={MAIL_TASK: "exceptions", PAYMENT_TASK: "exceptions"})
         deployment.wait_until_ready()
         yield Night(deployment, notifications)
 

@@ -26,6 +26,7 @@ from deadletters.client.hooks.attempts import (
 from deadletters.client.messaging.messages import Recovery, restart_task
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.storage.capture import Capture, Options
+from deadletters.common.error_digests import digest_error
 from deadletters.common.log_records import RecordFactory
 from deadletters.contents.errors.fingerprints import compute_fingerprint
 
@@ -33,8 +34,8 @@ log = logging.Logger("mail")
 log.addHandler(logging.NullHandler())
 
 ANY_ERROR = Options(logged_errors={"*": "all"})
-EXCEPTIONS = Options()
-OPTED_OUT = Options(logged_errors={"*": "none"})
+EXCEPTIONS = Options(logged_errors={"*": "exceptions"})
+DEFAULT = Options()
 
 
 @pytest.fixture
@@ -121,19 +122,18 @@ def test_a_logged_exception_is_the_failure_unless_the_task_raises_or_retries(run
 @pytest.mark.parametrize(
     "task", [lambda: log.error("No recipient"), lambda: log.error("No recipient", exc_info=(None,) * 3)]
 )
-def test_an_error_without_an_exception_is_only_counted_but_confirms_no_recovery(run, task):
-    assert run(task, capture=EXCEPTIONS) == Outcome("SUCCESS", has_logged_error=True, lacks_exception=True)
-    assert run(task, capture=EXCEPTIONS, recovery=Recovery("token", "id")).reason == "recovery_logged_error"
+def test_an_error_without_an_exception_is_only_counted(run, task):
+    assert run(task, capture=EXCEPTIONS) == Outcome("SUCCESS", has_logged_error=True)
 
 
-@pytest.mark.parametrize(("capture", "excluded"), [(OPTED_OUT, []), (EXCEPTIONS, [OSError])])
-def test_a_logged_exception_makes_no_letter_after_opting_out(run, capture, excluded):
+@pytest.mark.parametrize(("capture", "excluded"), [(DEFAULT, []), (EXCEPTIONS, [OSError])])
+def test_a_logged_exception_makes_no_letter_by_default_or_if_it_is_excluded(run, capture, excluded):
     assert run(send, capture=capture, excluded=excluded) == Outcome("SUCCESS", has_logged_error=True)
 
 
 @pytest.mark.parametrize(
     ("options", "is_disabled", "is_named"),
-    [(EXCEPTIONS, True, True), (EXCEPTIONS, False, False), (OPTED_OUT, True, False)],
+    [(EXCEPTIONS, True, True), (EXCEPTIONS, False, False), (DEFAULT, True, False)],
 )
 def test_a_disabled_logger_is_named_if_it_hides_failures(app, tmp_path, monkeypatch, options, is_disabled, is_named):
     app.task(send, shared=False)
@@ -181,7 +181,7 @@ def test_the_last_error_with_an_exception_is_the_failure(run):
     assert failure.detail == {"logger": "mail", "message": "Gave up: slow", "first error": "Cache missed"}
 
 
-@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS, OPTED_OUT])
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS, DEFAULT])
 def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, capture):
     outcome = run(lambda: (report_failure("No recipient"), send()), capture=capture)
 
@@ -208,7 +208,7 @@ def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
     def task():
         log.error("Cannot mail %s", Unprintable())
 
-    assert (run(task, capture=OPTED_OUT), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
+    assert (run(task, capture=DEFAULT), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
     assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
 
 
@@ -308,13 +308,59 @@ def ignore():
 def test_ignore_does_not_hide_the_error(run):
     assert run(ignore).reason == "error_logged"
     assert not run(ignore).has_returned  # So its recovery continues the workflow.
-    assert run(ignore, capture=OPTED_OUT) == Outcome("IGNORED")
+    assert run(ignore, capture=DEFAULT) == Outcome("IGNORED")
 
 
-def test_a_recovery_that_logs_is_not_a_success_even_without_the_option(run):
-    outcome = run(send, capture=OPTED_OUT, recovery=Recovery("token", "id"))
+def read_cache(fall_back=int):
+    try:
+        raise ConnectionError("The cache is down")
+    except ConnectionError:
+        log.exception("No cache")
+        fall_back()
 
-    assert (outcome.reason, outcome.has_returned) == ("recovery_logged_error", True)
+
+def call_bank():
+    raise OSError(f"Request {uuid4()} has failed")
+
+
+def catch(function, handle=lambda _: log.exception("Not done")):
+    try:
+        function()
+    except Exception as error:
+        handle(error)
+
+
+def recover(run, failing, fixed):
+    recovery = Recovery("token", "id", error_digests=digest_error(run(failing, max_retries=0).failure.text))
+    return run(fixed, capture=DEFAULT, recovery=recovery)
+
+
+@pytest.mark.parametrize(
+    ("failing", "fixed"),
+    [
+        (connect, send),
+        (connect, lambda: (read_cache(), send(), read_cache())),
+        (connect, lambda: log.error(ConnectionError("SMTP is down"))),
+        (connect, lambda: catch(lambda: send(lambda error: throw(ValueError(), error)))),
+        (call_bank, lambda: catch(call_bank)),
+        (lambda: send(lambda _: current_task.retry()), send),
+        (lambda: send(lambda error: throw(Terminal(error))), send),
+    ],
+)
+def test_a_recovery_that_logs_its_letters_error_is_not_a_success(run, failing, fixed):
+    outcome = recover(run, failing, fixed)
+
+    assert outcome.reason == "recovery_logged_error"
+    assert outcome.has_returned
+
+
+@pytest.mark.parametrize("failing", [connect, call_bank, lambda: read_cache(connect)])
+@pytest.mark.parametrize("fixed", [read_cache, lambda: log.error("No cache")])
+def test_a_recovery_that_logs_another_error_is_a_success(run, failing, fixed):
+    outcome = recover(run, failing, fixed)
+
+    assert outcome.state == "SUCCESS"
+    assert outcome.logged_warning == "No cache"
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ REPLACED = [
     ({"fail_on_logged_exception": True}, [EXCEPTIONS] * 3),
     ({"fail_on_logged_exception": False}, [None] * 3),
     ({"fail_on_logged_exception": False, "fail_on_logged_error": ["mail.*"]}, [ALL, ALL, None]),
-    ({"fail_on_logged_error": ["mail.*"], "ignore_logged_errors": ["*.ping"]}, [ALL, None, EXCEPTIONS]),
+    ({"fail_on_logged_error": ["mail.*"], "ignore_logged_errors": ["*.ping"]}, [ALL, None, None]),
     ({"fail_on_logged_error": ["mail.*"], "ignore_logged_errors": ["*"]}, [None] * 3),
     ({"fail_on_logged_error": ["*"], "fail_on_logged_exception": False}, [ALL] * 3),
-    ({"ignore_logged_errors": ["mail.*"], "logged_errors": {"mail.send": "all"}}, [ALL, None, EXCEPTIONS]),
+    ({"ignore_logged_errors": ["mail.*"], "logged_errors": {"mail.send": "all"}}, [ALL, None, None]),
 ]
 
 
@@ -21,8 +21,8 @@ def list_reasons(**options):
     return list(map(Options(**options).get_logged_reason, TASKS))
 
 
-def test_logged_exceptions_give_letters_by_default():
-    assert list_reasons() == [EXCEPTIONS] * 3
+def test_logged_errors_give_no_letters_by_default():
+    assert list_reasons() == [None] * 3
 
 
 def test_first_pattern_that_matches_decides():

@@ -100,17 +100,6 @@ def test_failed_query_is_not_shown_as_nothing_to_do(page, monkeypatch):
     assert not select(response, ".next-step")
 
 
-def test_opt_out_is_shown_although_other_letters_of_the_group_raised(page):
-    worker = RemoteWorker()
-    for number, reason in enumerate(["task_raised", "exception_logged", "task_raised"]):
-        worker.fail(id=str(number), source_reason=reason)
-
-    response = open_group(page)
-
-    assert "billing.charge" in get_text(response, "#setup details[open] pre")
-    assert select(response, "#group-header a[href='#setup']")
-
-
 def test_group_list_and_its_poll_quote_the_wait_that_needs_a_person(page):
     RecoveryPolicy.objects.create(name="Billing", source="billing", max_recoveries=3, first_delay_seconds=3_600)
     worker = RemoteWorker()

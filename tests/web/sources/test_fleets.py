@@ -184,7 +184,7 @@ def test_workers_with_other_tasks_hide_no_moved_task(worker):
 def test_page_says_when_patterns_were_left_unread(page, worker):
     worker.beat(
         counts_sequence=1,
-        task_counts={"mail.send": {"logged_error": 1, "without_exception": 1}},
+        task_counts={"mail.send": {"logged_error": 1}},
         logged_errors={"mail.*": "none"},
     )
     for number in range(MAX_VARIANTS):
@@ -258,7 +258,7 @@ def test_builds_over_the_limit_are_registered_by_the_next_check(monkeypatch):
 
 def test_tasks_that_could_not_be_compared_in_time_stay_listed(page, worker, monkeypatch):
     monkeypatch.setattr(task_patterns, "MATCH_SECONDS", -1)
-    counts = {name: {"logged_error": 1, "without_exception": 1} for name in ("mail.send", "chat.post")}
+    counts = {name: {"logged_error": 1} for name in ("mail.send", "chat.post")}
     worker.beat(counts_sequence=1, task_counts=counts, ignore_logged_errors=["mail.*", "chat.post"])
 
     response = page.get("/sources/")

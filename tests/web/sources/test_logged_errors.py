@@ -1,4 +1,4 @@
-"""The overview's notice about logged errors without letters, and the line that opts a task out."""
+"""The overview's notice about logged errors without letters, and the lines that end it."""
 
 import json
 import shlex
@@ -6,21 +6,19 @@ import shlex
 import pytest
 
 from deadletters.client.storage.capture import Options
-from deadletters.models import FailureGroup
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.reports.logged_errors import list_logged_errors
-from deadletters.triage.groups.refingerprint import update_groups
 from tests.support.html import get_text, select, select_one
 from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
 
 NOTICE = "#uncaptured-errors"
-ERROR = 'Traceback (most recent call last):\n  File "mail.py", line 7, in send\nOSError: SMTP is down'
 ODD_NAMES = ["auth.reset_password", "'\"]); 1 / 0 #\\", "send[eu]", "*", "<b>$(x)\n\u202e📧"]
 
 
-def report_error(*, without_exception=1, **status):
-    counts = {"mail.send": {"logged_error": 1, "without_exception": without_exception}}
+def report_error(**status):
+    counts = {"mail.send": {"logged_error": 1}}
     RemoteWorker().beat(counts_sequence=1, task_counts=counts, **status)
 
 
@@ -39,22 +37,18 @@ def test_notice_ends_when_the_workers_restart_with_any_of_the_shown_options(page
     assert not select(page.get("/"), NOTICE)
 
 
-def test_notice_stays_while_any_worker_misses_exceptions(page):
-    report_error(without_exception=0, fail_on_logged_exception=False)
-    RemoteWorker().beat(counts_sequence=0, logged_errors={})
+def test_notice_is_shown_only_for_the_source_whose_task_logs(page):
+    report_error(logged_errors={})
     RemoteWorker("shipping").beat(counts_sequence=0)
 
     assert select(page.get("/?source=billing"), NOTICE)
     assert not select(page.get("/?source=shipping"), NOTICE)
 
 
-def test_upgrading_the_client_ends_the_notice_about_exceptions(page):
-    report_error(without_exception=0, fail_on_logged_exception=False, is_stopped=True)
+def test_counts_of_an_older_client_are_accepted(page):
+    RemoteWorker().beat(counts_sequence=1, task_counts={"mail.send": {"logged_error": 1, "without_exception": 0}})
+
     assert select(page.get("/"), NOTICE)
-
-    RemoteWorker().beat(counts_sequence=0, logged_errors={})
-
-    assert not select(page.get("/"), NOTICE)
 
 
 @pytest.mark.parametrize(
@@ -74,15 +68,6 @@ def test_line_keeps_the_choices_of_an_old_client(page):
     assert list(option.items()) == [("mail.send", "all"), ("chat.ping", "none"), ("chat.*", "all")]
 
 
-def test_task_that_an_earlier_pattern_opts_in_is_not_called_opted_out():
-    RemoteWorker().beat(logged_errors={"mail.*": "all", "mail.send": "none", "*": "none"})
-
-    (errors,) = list_logged_errors()
-
-    assert not errors.is_opted_out("mail.send")
-    assert errors.is_opted_out("chat.post")
-
-
 def test_all_sources_take_one_query(django_assert_num_queries):
     report_error()
     RemoteWorker("shipping").beat()
@@ -91,33 +76,11 @@ def test_all_sources_take_one_query(django_assert_num_queries):
         assert [len(errors.tasks) for errors in list_logged_errors()] == [1, 0]
 
 
-@pytest.mark.parametrize("name", ODD_NAMES)
-def test_group_and_letter_opt_out_exactly_their_task_and_keep_earlier_choices(page, name):
-    worker = RemoteWorker()
-    worker.beat(logged_errors={"chat.*": "none", "*": "all"})
-    letter = worker.fail(
-        type=name, headers={"task": name, "id": "task-1"}, error=ERROR, source_reason="exception_logged"
-    )
-    update_groups()
-
-    for subject in (letter, FailureGroup.objects.get()):
-        copied = copy_options(page.get(subject.get_absolute_url()), ".opt-out")
-        options = Options(**copied)
-        assert [task for task in (name, "chat.post", "other") if options.get_logged_reason(task)] == ["other"]
-
-    worker.beat(**copied)
-    assert not select(page.get(letter.get_absolute_url()), ".opt-out [data-copy]")
-
-
-def test_task_that_raised_has_no_opt_out(page):
-    assert not select(page.get(RemoteWorker().fail(error=ERROR).get_absolute_url()), ".opt-out")
-
-
 def test_names_and_patterns_are_masked(page):
     worker, name = RemoteWorker(), "password=hunter2"
     worker.beat(
         counts_sequence=1,
-        task_counts={name: {"logged_error": 1, "without_exception": 1}},
+        task_counts={name: {"logged_error": 1}},
         ignore_logged_errors=[f"old {name}"],
     )
 
@@ -129,11 +92,12 @@ def test_lines_for_the_settings_and_the_environment_keep_the_other_options(setti
     options = {"report_running": False}
     connector = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": dict(options)}
     settings.DEADLETTERS = {"CONNECTORS": {"jobs": connector}}
+    add_counts("jobs", {name: {"logged_error": 1}})
     (errors,) = list_logged_errors()
 
-    exec(errors.format_opt_out([name]).text, {"DEADLETTERS": settings.DEADLETTERS})
+    exec(errors.opt_in_line.text, {"DEADLETTERS": settings.DEADLETTERS})
     settings.OPTIONS_FROM_ENVIRONMENT = {"jobs": options}
-    (assignment,) = shlex.split(errors.format_opt_out([name]).text)
+    (assignment,) = shlex.split(errors.opt_in_line.text)
 
     assert json.loads(assignment.removeprefix("DEADLETTERS_CAPTURE_OPTIONS=")) == connector["OPTIONS"]
-    assert list(filter(Options(**connector["OPTIONS"]).get_logged_reason, [name, "other"])) == ["other"]
+    assert list(filter(Options(**connector["OPTIONS"]).get_logged_reason, [name, "other"])) == [name]

@@ -20,7 +20,7 @@ from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
 
-LOGGED = {"logged_error": 1, "without_exception": 1}
+LOGGED = {"logged_error": 1}
 
 
 def list_tasks(page):
@@ -36,7 +36,7 @@ def test_each_batch_of_each_worker_counts_once():
         for sequence in (1, 1, 2, 1):
             worker.beat(counts_sequence=sequence, task_counts={"mail": {"succeeded": 3, "newer": "x", **LOGGED}})
 
-    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4, 4)
+    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4)
 
 
 def test_repeated_batch_keeps_its_counts_and_grows_older(monkeypatch):
@@ -96,9 +96,7 @@ def test_worker_without_counts_is_pointed_out(page):
 
 
 def test_page_and_api_show_the_most_frequent_tasks_masked(page):
-    counts = {f"task{n}": LOGGED for n in range(MAX_LISTED_TASKS)} | {
-        "z password=hunter2": {"logged_error": 5, "without_exception": 5}
-    }
+    counts = {f"task{n}": LOGGED for n in range(MAX_LISTED_TASKS)} | {"z password=hunter2": {"logged_error": 5}}
     RemoteWorker().beat(counts_sequence=1, task_counts=counts)
 
     response = APIClient("Viewers").get("sources/")
@@ -120,7 +118,7 @@ def test_thousands_of_names_are_bounded_and_hide_no_task_that_logs_errors(page):
 
 def test_extreme_values_are_made_storable(page):
     names = ["", "\x00\ud800", "\\x00\\ud800", "".join(map(chr, range(0x20000, 0x21000)))]
-    counts = {name: {"logged_error": 10**30, "without_exception": 10**30, "failed": -1} for name in names}
+    counts = {name: {"logged_error": 10**30, "failed": -1} for name in names}
 
     RemoteWorker().beat(counts_sequence=10**30, task_counts=counts, fail_on_logged_error=["\x00[z-a]["] * 500)
     RemoteWorker().beat(logged_errors={"\x00\ud801": "all", "a": "\x00", "b": [], "": None})

@@ -16,16 +16,15 @@ BEGIN
     ), reported AS (
         SELECT *, (SELECT true FROM stored WHERE stored.task = r.task) AS is_stored
           FROM jsonb_to_recordset(p_rows)
-               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, without_exception bigint,
-                    failed_attempts bigint)
+               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, failed_attempts bigint)
     ), numbered AS (
         SELECT *, row_number() OVER (PARTITION BY is_stored ORDER BY logged_error DESC, failed DESC) AS number
           FROM reported
     )
     INSERT INTO deadletters_task_counts AS c (
-           source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
+           source, hour, task, started_at, succeeded, failed, logged_error,
            succeeded_since_failure, failure_reported_at, last_logged_at, failed_attempts, last_success_at)
-    SELECT p_source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
+    SELECT p_source, hour, task, started_at, succeeded, failed, logged_error,
            0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END,
            failed_attempts, CASE WHEN succeeded + logged_error > 0 THEN statement_timestamp() END
       FROM numbered, batch
@@ -36,7 +35,6 @@ BEGIN
        SET started_at = least(coalesce(c.started_at, c.hour), excluded.started_at),
            succeeded = c.succeeded + excluded.succeeded, failed = c.failed + excluded.failed,
            logged_error = c.logged_error + excluded.logged_error,
-           without_exception = c.without_exception + excluded.without_exception,
            succeeded_since_failure = CASE
                WHEN excluded.failed > 0 THEN 0
                WHEN excluded.started_at >= c.failure_reported_at THEN c.succeeded_since_failure + excluded.succeeded

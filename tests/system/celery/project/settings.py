@@ -27,7 +27,7 @@ TIME_ZONE = "UTC"
 DATABASES = {"default": PROJECT["database"]}
 INSTALLED_APPS = ["django_celery_results"] if SETUP.backend.startswith("django") else []
 CAPTURE_OPTIONS = {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*", f"{__package__}.tasks.SoldOut"]}
-CAPTURE_OPTIONS["logged_errors"] = {"mail.*": "all", "catch*": "none", "call_eagerly": "none"}
+CAPTURE_OPTIONS["logged_errors"] = {"mail.*": "all"}
 if SETUP.is_remote:
     CAPTURE_OPTIONS["allow_pickle"] = True
 CAPTURE_OPTIONS |= {name: value for name, value in PROJECT["changes"].items() if name.islower()}

@@ -121,6 +121,15 @@ def log_without_exception(*args):
     get_task_logger(__name__).error("The customer has no address")
 
 
+@task
+def fall_back_then_fail():
+    try:
+        raise ConnectionError("The cache is down")
+    except ConnectionError:
+        get_task_logger(__name__).exception("No cache")
+        fail_until_fixed()
+
+
 def catch(self, *args, reports=False):
     """A test can make it end in other ways, with files."""
     if (DIRECTORY / "dies").exists():
