@@ -13,7 +13,7 @@ from deadletters.base.fields import MAX_REASON
 from deadletters.base.filters import DISPOSITIONS, LetterFilter
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
-from deadletters.recovery.plan import WAIT_REMOVED, Duplicates
+from deadletters.recovery.plan import REMOVED_OPTIONS, WAIT_REMOVED, Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
@@ -182,9 +182,6 @@ class PlanOptions(Body):
     ignore_eta = serializers.BooleanField(required=False, help_text="Send a task now, even if it is due later.")
     include_held = serializers.BooleanField(required=False)
     skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")
-    accept_logged_errors = serializers.BooleanField(
-        required=False, help_text="Close a letter as redelivered if its Celery task logs an error and returns."
-    )
     by_name = serializers.BooleanField(required=False, help_text="Choose `by_name` of the `call_choices`.")
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
     starts_at = TimeField(**CLEARABLE)
@@ -192,6 +189,8 @@ class PlanOptions(Body):
     def to_internal_value(self, data: Any) -> Any:
         if isinstance(data, Mapping) and "wait_seconds" in data:
             raise serializers.ValidationError({"wait_seconds": [WAIT_REMOVED]})
+        if isinstance(data, Mapping) and (removed := data.keys() & REMOVED_OPTIONS.keys()):
+            raise serializers.ValidationError({name: [REMOVED_OPTIONS[name]] for name in removed})
         return super().to_internal_value(data)
 
 

@@ -88,8 +88,7 @@ TRANSITIONS = (
         Event.REDELIVER,
         (*UNRESOLVED, GIVEN_UP),
         REDELIVERED,
-        "A source without receipts accepts the message, a run accepts a logged error, "
-        "or a task that seemed dead retries.",
+        "A source without receipts accepts the message, or a task that seemed dead retries.",
     ),
     Transition(Event.DISCARD, (*UNRESOLVED, REDELIVERED), GIVEN_UP, "A task that seemed dead is revoked or ignored."),
     Transition(
@@ -130,11 +129,7 @@ ITEM_TRANSITIONS = (
         "The letter may not be sent, or its recovery is withdrawn or is no longer needed.",
     ),
     ItemTransition((ItemState.SENT, ItemState.REDELIVERED), ItemState.TIMED_OUT, "No outcome arrives in time."),
-    ItemTransition(
-        (*_AWAITING_OUTCOME, *_FAILED),
-        ItemState.REDELIVERED,
-        "A source without receipts accepts the message, or the run accepts a logged error.",
-    ),
+    ItemTransition(_AWAITING_OUTCOME, ItemState.REDELIVERED, "A source without receipts accepts the message."),
     ItemTransition((*_AWAITING_OUTCOME, *_FAILED), ItemState.FAILED_AGAIN, "The message fails with the same error."),
     ItemTransition(
         (*_AWAITING_OUTCOME, *_FAILED, ItemState.RECOVERED),

@@ -67,7 +67,6 @@ class ItemReason(models.TextChoices):
     CLAIM_LOST = "claim_lost", _("the worker that was sending it was lost, so its result is unknown")
     OTHER_LETTER = "other_letter", _("the recovery failed, and is stored as another letter")
     NO_RECEIPT = "no_receipt", _("it was sent, but its consumer did not confirm it")
-    LOGGED_ERROR = "logged_error", _("the task logged an error and returned, which this run accepts")
     WAIT_ENDED = "wait_ended", _("its result is unknown, and an operator stopped waiting for it")
 
     # Identical calls.

@@ -24,6 +24,13 @@ WAIT_REMOVED = gettext_lazy(
     "Removed, because a run sends each letter once. To send letters again, add a recovery policy."
 )
 
+REMOVED_OPTIONS = {
+    "accept_logged_errors": gettext_lazy(
+        "Removed, because a task that returns has succeeded unless the workers' option logged_errors names it. "
+        "If a letter's own error is harmless, give up the letter."
+    ),
+}
+
 
 class Duplicates(models.TextChoices):
     """How a run sends letters that are the same call."""
@@ -50,8 +57,6 @@ class Plan:
         ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
-        accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
-            counting it as a failure. Does not apply to "all" in `logged_errors`, or to `report_failure()`.
         by_name: Let workers move the arguments of the letters that have one of `refused_signatures`.
         by_position: Send the letters that have one of `refused_signatures` without their parameter names.
         refused_signatures: Set when the run starts, because sending a letter removes its refusal.
@@ -69,7 +74,6 @@ class Plan:
     ignore_eta: bool = False
     include_held: bool = False
     skip_warned: bool = False
-    accept_logged_errors: bool = False
     by_name: bool = False
     by_position: bool = False
     refused_signatures: list[str] | None = None
@@ -92,7 +96,7 @@ class Plan:
             raise field_error("starts_at", _("must include a time zone"))
 
     def _validate_letter_options(self) -> None:
-        for name in ("ignore_eta", "include_held", "skip_warned", "accept_logged_errors", "by_name", "by_position"):
+        for name in ("ignore_eta", "include_held", "skip_warned", "by_name", "by_position"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
         if self.duplicates not in Duplicates.values:
@@ -104,7 +108,7 @@ class Plan:
     def from_json(cls, values: Mapping[str, Any]) -> Self:
         """Parse the output of `as_json`. Missing keys get their defaults; unknown keys raise `ValidationError`."""
         if unknown := set(values) - {field.name for field in fields(cls)}:
-            raise field_error(min(unknown), _("is not a plan option"))
+            raise field_error(min(unknown), str(REMOVED_OPTIONS.get(min(unknown), _("is not a plan option"))))
         raw_start = values.get("starts_at")
         try:
             starts_at = None if raw_start in (None, "") else datetime.fromisoformat(str(raw_start))
@@ -171,8 +175,6 @@ class Plan:
             parts.append(_("including held letters"))
         if self.skip_warned:
             parts.append(_("skipping letters with warnings"))
-        if self.accept_logged_errors:
-            parts.append(_("accepting logged errors"))
         if self.by_name:
             parts.append(_("passing refused arguments by name"))
         if self.by_position:

@@ -369,11 +369,6 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
         if sources := describe_unconfirmed_calls(run):
             problem = _("cannot be closed, because nothing would confirm a success in %(sources)s")
             raise field_error("duplicates", problem % {"sources": sources})
-    if plan.accept_logged_errors:
-        with_workers = [name for name, connector in load_all_connectors().items() if connector.kind.is_worker]
-        letters = DeadLetter.objects.filter(pk__in=waiting.values("dead_letter_id"))
-        if set(with_workers).isdisjoint(run.sources or ()) and not letters.filter(is_celery_task).exists():
-            raise field_error("accept_logged_errors", _("applies only to letters whose workers report logged errors"))
 
 
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:

@@ -24,7 +24,7 @@ from deadletters.triage.queues.queries import messages, pauses
 from queues.store.controls import database_now
 
 MAX_LISTED_LETTERS = 10
-_IS_UNCONFIRMED = Q(state=ItemState.REDELIVERED) & ~Q(reason=ItemReason.LOGGED_ERROR)
+_IS_UNCONFIRMED = Q(state=ItemState.REDELIVERED)
 
 
 class WaitKind(models.TextChoices):

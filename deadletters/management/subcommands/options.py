@@ -22,7 +22,7 @@ _PLAN_OPTIONS = (
     "ignore_eta",
     "include_held",
     "skip_warned",
-    "accept_logged_errors",
+    "accept_logged_errors",  # Only so that the plan refuses it, and names the alternative.
     "by_name",
     "by_position",
     "starts_at",
@@ -131,12 +131,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument("--ignore-eta", action="store_true", default=None, help="send tasks now that are due later")
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
-    group.add_argument(
-        "--accept-logged-errors",
-        action="store_true",
-        default=None,
-        help="close a letter as redelivered if its Celery task logs an error and returns",
-    )
+    group.add_argument("--accept-logged-errors", action="store_true", default=None, help=SUPPRESS)
     group.add_argument(
         "--by-name",
         action="store_true",

@@ -50,14 +50,6 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     ignore_eta = forms.BooleanField(label=_("Send scheduled tasks now"), required=False)
     include_held = forms.BooleanField(label=_("Include held letters"), required=False)
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
-    accept_logged_errors = forms.BooleanField(
-        label=_("Accept logged errors"),
-        help_text=_(
-            "A Celery task that logs an error and returns is closed as Unconfirmed instead of failing. "
-            "This accepts any error, even that of an outage. Tasks that logged_errors sets to “all” still fail."
-        ),
-        required=False,
-    )
     by_name = forms.BooleanField(
         label=_("Recover by name"),
         help_text=_("Choose this if the sender had the old signature. “Before you start” shows both calls."),
@@ -161,7 +153,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         preset = PRESETS[self.cleaned_data["preset"] or "standard"]
         choices = {
             name: self.cleaned_data[name]
-            for name in ("ignore_eta", "include_held", "skip_warned", "accept_logged_errors", "by_name", "by_position")
+            for name in ("ignore_eta", "include_held", "skip_warned", "by_name", "by_position")
         }
         return replace(preset, **choices, **overrides)
 

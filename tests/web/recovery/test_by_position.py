@@ -109,7 +109,7 @@ def test_run_without_a_refusal_does_not_offer_recovery_by_position(client, worke
 
     page = client.get(run.get_absolute_url())
 
-    assert select(page, "[name=accept_logged_errors]")
+    assert select(page, "#start")
     assert not select(page, "[name=by_position]")
 
 

@@ -459,13 +459,12 @@ def test_only_the_newest_call_of_another_client_runs(worker, operator):
     assert {risk.key for risk in risks}.isdisjoint({"unchecked", "unnamed"})
 
 
-@pytest.mark.parametrize(("option", "value"), [("duplicates", "newest"), ("accept_logged_errors", True)])
-def test_option_for_tasks_is_refused_for_other_messages(operator, option, value):
+def test_option_for_tasks_is_refused_for_other_messages(operator):
     send_many([NewMessage(type="sync", payload={})])
     execute("SELECT move_to_dead_letters(gen_random_uuid(), 'wh_inbox', message_id, 2, 'x', NULL, '1') FROM wh_inbox")
 
-    with pytest.raises(ValidationError, match=option):
-        start_run(operator, LETTERS, Plan(**{option: value}))
+    with pytest.raises(ValidationError, match="duplicates"):
+        start_run(operator, LETTERS, NEWEST)
 
 
 def test_id_and_time_of_a_message_do_not_make_it_another_call(worker, operator):

@@ -11,17 +11,16 @@ from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
-from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.html import get_form_data, select
+from tests.support.html import select
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, with_warnings
-from tests.support.runs import item_counts, start_run
-from tests.support.urls import get_url
+from tests.support.runs import start_run
 
 LETTERS = Matching(filters=LetterFilter(type="billing.charge"))
 NOT_OPTED_IN = {
@@ -50,16 +49,16 @@ def fail_recoveries(worker, **fields):
 
 
 @pytest.mark.parametrize(
-    ("fields", "accepts", "status"),
+    ("fields", "status"),
     [
-        (NOT_OPTED_IN, False, RecoveryStatus.HELD),
-        (OPTED_IN, True, RecoveryStatus.PENDING),
-        (EXCEPTION, False, RecoveryStatus.PENDING),
+        (NOT_OPTED_IN, RecoveryStatus.HELD),
+        (OPTED_IN, RecoveryStatus.PENDING),
+        (EXCEPTION, RecoveryStatus.PENDING),
     ],
 )
-def test_a_logged_error_fails_the_canary(worker, operator, fields, accepts, status):
+def test_a_logged_error_fails_the_canary(worker, operator, fields, status):
     worker.fail(id="a"), worker.fail(id="b")
-    start_run(operator, LETTERS, Plan(canary=1, accept_logged_errors=accepts))
+    start_run(operator, LETTERS, Plan(canary=1))
 
     assert [len(fail_recoveries(worker, **fields)) for _ in range(2)] == [1, 0]
     assert RecoveryRun.objects.get().stop_reason == "canary_failed"
@@ -74,45 +73,10 @@ def test_the_next_run_sends_a_held_task_only_if_it_includes_held_letters(page, w
     preview = page.get(RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=LETTERS)).get_absolute_url())
     worker.fail(id="other")
 
-    start_run(operator, LETTERS, Plan(accept_logged_errors=True, include_held=include_held))
+    start_run(operator, LETTERS, Plan(include_held=include_held))
 
     assert sum(recovery["id"] != "other" for recovery in fail_recoveries(worker, **NOT_OPTED_IN)) == sent
     assert select(preview, "#start input[name=include_held]")
-
-
-@pytest.mark.parametrize(("first", "later"), [({}, NOT_OPTED_IN), (EXCEPTION, EXCEPTION)])
-def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operator, first, later):
-    worker.send(*(failure(id=name, **first) for name in "abc"))
-    run_id = start_run(operator, LETTERS, Plan(canary=1, accept_logged_errors=True))
-
-    assert sum(len(fail_recoveries(worker, **later)) for _ in range(4)) == 3
-
-    run = RecoveryRun.objects.get()
-    assert run.state == RunState.FINISHED
-    assert item_counts(run_id) == {"redelivered": 3}
-    for letter in DeadLetter.objects.all():
-        assert (letter.recovery_status, letter.error_text) == (RecoveryStatus.REDELIVERED, "OSError")
-        assert letter.get_warnings() == later["warnings"]
-        assert letter.occurrences.get(number=1).outcome == "redelivered"
-
-
-@pytest.mark.parametrize("interface", ["page", "api", "command"])
-def test_accepting_logged_errors_is_audited(client, worker, operator, interface):
-    worker.fail()
-    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=LETTERS))
-
-    if interface == "page":
-        client.force_login(operator)
-        response = client.get(run.get_absolute_url())
-        assert select(response, "#start input[name=accept_logged_errors]")
-        data = get_form_data(response, "#start form.action-form")
-        client.post(get_url("run_start", run), data | {"accept_logged_errors": "on"})
-    elif interface == "api":
-        APIClient("Operators").post(f"runs/{run.pk}/start/", {"plan": {"accept_logged_errors": True}})
-    else:
-        shell.run("recover", "--everything", "--yes", "--accept-logged-errors")
-
-    assert OperatorAction.objects.get(action="run_start").after["plan"]["accept_logged_errors"]
 
 
 @pytest.mark.parametrize("unusual", [{}, {"$tenant": "a", "\0": 1}])
@@ -136,3 +100,15 @@ def test_the_page_says_that_the_workflow_has_continued(client, worker, operator,
     client.force_login(operator)
 
     assert bool(select(client.get(letter.get_absolute_url()), "[data-workflow-sent]")) == is_shown
+
+
+def test_removed_option_is_refused_with_its_alternative(worker, operator):
+    worker.fail()
+    run_id = services.prepare(user=operator, scope=LETTERS)
+
+    response = APIClient("Operators").post(f"runs/{run_id}/start/", {"plan": {"accept_logged_errors": True}})
+    result = shell.run("recover", "--everything", "--yes", "--accept-logged-errors")
+
+    assert b"give up" in response.content
+    assert "give up" in result.err
+    assert not RecoveryRun.objects.exclude(started_at=None).exists()

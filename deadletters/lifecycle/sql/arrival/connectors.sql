@@ -85,33 +85,6 @@ BEGIN
      WHERE l.origin IS NOT NULL;
 END $$;
 
--- Ends items whose task has just logged an error and returned as redelivered, if their run accepts logged errors.
--- Their letters are closed in the same way. They keep the error and the warning, and can be reopened.
---
--- Locks: items and occurrences. The caller has locked the letters.
-CREATE FUNCTION deadletters_accept_logged_errors(p_items uuid[], p_now timestamptz) RETURNS void
-LANGUAGE plpgsql{{by_key}} AS $$
-DECLARE
-    v_items uuid[];
-    v_letters uuid[];
-BEGIN
-    WITH accepted AS (
-        UPDATE deadletters_recovery_items i SET state = 'redelivered', reason = 'logged_error'
-         WHERE i.item_id = ANY (p_items) AND (i.state IN ('failed_again', 'failed_differently')) IS TRUE
-           AND i.reason <> 'other_letter'
-           AND (SELECT r.plan @> '{"accept_logged_errors": true}' FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id)
-        RETURNING i.item_id, i.dead_letter_id
-    )
-    SELECT array_agg(item_id), array_agg(dead_letter_id) INTO v_items, v_letters FROM accepted;
-    UPDATE deadletters_occurrences o SET outcome = 'redelivered'
-     WHERE o.dead_letter_id = ANY (v_letters) AND o.recovery_item_id = ANY (v_items) AND o.recovery_ended_at = p_now;
-    PERFORM deadletters_apply_event(ARRAY(
-        SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.dead_letter_id = ANY (v_letters) AND l.current_item_id = ANY (v_items)
-           AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-    ), 'redeliver', p_now);
-END $$;
-
 -- Creates and reopens the letters of imported messages.
 --
 -- A reopened letter keeps its body and any route. With keeps_message, it also keeps its original headers and destination.
@@ -238,9 +211,6 @@ BEGIN
                    fingerprint_version, source_reason, error_class, error_code, jsonb_path_query_array(warnings, '$[*].code')
               FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
-    PERFORM deadletters_accept_logged_errors(array_agg(m.item_id), p_now)
-       FROM jsonb_to_recordset(p_messages) AS m(item_id uuid, source_reason text)
-      WHERE m.source_reason IN ('recovery_logged_error', 'exception_logged') HAVING count(*) > 0;
     -- A receipt may have overtaken the report of an earlier failure.
     PERFORM deadletters_apply_event(array_agg(m.dead_letter_id), 'succeed', p_now)
        FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean)
