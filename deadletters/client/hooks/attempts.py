@@ -290,9 +290,10 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
 
 
 def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Raise a `Terminal` as Celery does after the last retry. `autoretry_for=[Exception]` would otherwise retry it."""
-    if is_terminal(kwargs.get("exc")):
-        raise kwargs["exc"]
+    """Raise a `Terminal` that the task passes to `retry()` or is handling, as Celery does after the last retry."""
+    for error in (kwargs.get("exc"), *args, sys.exception()):
+        if isinstance(error, BaseException) and is_terminal(error):
+            raise error
     return retry(*args, **kwargs)
 
 

@@ -424,8 +424,18 @@ def throw(error, cause=None):
         lambda: throw(ExceptionGroup("charges", [Terminal("declined")])),
     ],
 )
-def test_terminal_is_not_retried(run, task):
-    outcome = run(task, autoretry_for=[Exception])
+@pytest.mark.parametrize(
+    "handle",
+    [
+        None,
+        lambda _: current_task.retry(),
+        lambda _: current_task.retry(throw=False),
+        lambda _: current_task.retry(exc=OSError("not charged")),
+        lambda error: current_task.retry([], {}, error),
+    ],
+)
+def test_terminal_is_not_retried(run, task, handle):
+    outcome = run(lambda: catch(task, handle) if handle else task(), autoretry_for=[Exception])
 
     assert outcome.reason == "terminal"
     assert outcome.warnings == ()
