@@ -43,16 +43,24 @@ from deadletters.client.messaging.messages import (
     RECOVERED_TASK_HEADER,
     REDELIVERED_HEADER,
     REPLACEMENT_HEADER,
+    WARNING_HEADERS,
     Recovery,
     parse_eta,
 )
 from deadletters.client.storage import journal
 from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.exceptions import is_terminal
+from deadletters.common.failures.chain import walk
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
-from deadletters.common.failures.warnings import CAUGHT_WARNING, LetterWarning, WarningCode
+from deadletters.common.failures.warnings import (
+    CAUGHT_WARNING,
+    INTERRUPTED_WARNING,
+    RESENT_WARNING,
+    LetterWarning,
+    WarningCode,
+)
 from deadletters.common.log_records import RecordFactory
 from deadletters.common.tokens import TOKEN_HEADER
 
@@ -74,9 +82,6 @@ RECOVERY_LOGGED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN,
     "A recovery of this task logged the letter's error and returned, so some or all of the work may have been done. "
     "If the error is harmless, give up the letter.",
-)
-RESENT_WARNING = LetterWarning(
-    WarningCode.HAS_COPY, "The task sent another task with the same name. If that was a retry, it may do the work."
 )
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
 _MAX_DEPTH = 20
@@ -152,6 +157,7 @@ class Attempt:
         follows_delivery: An earlier delivery of the task may have died.
         is_periodic: Beat has sent the task.
         published: The `retries` header of each message that was published with the task's name, by its ID.
+        retry_warnings: Those of `WARNING_HEADERS` that apply to this attempt or an earlier one.
         hiding_reprs: The headers with which the sender has hidden the task's arguments.
         retry_at: When the retry that a recovered task has published is due.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
@@ -169,6 +175,7 @@ class Attempt:
     is_periodic: bool = False
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
+    retry_warnings: set[LetterWarning] = field(default_factory=set)
     hiding_reprs: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
     retry_at: datetime | None = None
@@ -299,17 +306,21 @@ def _retry_unless_terminal(retry: Callable[..., Any], /, *args: Any, **kwargs: A
 
 @log_hook_errors
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
-    if attempt := _get_attempt(task, task_id):
-        # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
-        error = None if sys.exception() is attempt.earlier_error else sys.exception()
-        attempt.outcome = _find_outcome(attempt, task, state, retval, error)
-        if errors := current_errors.get():
-            errors.task = None
-            if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
-                attempt.outcome = _find_caught_outcome(attempt, errors, attempt.outcome.state)
-            if errors.warning and attempt.outcome.state == states.SUCCESS:
-                attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
-            errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
+    attempt = _get_attempt(task, task_id)
+    if attempt is None:
+        return
+    # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
+    error = None if sys.exception() is attempt.earlier_error else sys.exception()
+    attempt.outcome = _find_outcome(attempt, task, state, retval, error)
+    if errors := current_errors.get():
+        errors.task = None
+        if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
+            attempt.outcome = _find_caught_outcome(errors, attempt.outcome.state)
+        if errors.warning and attempt.outcome.state == states.SUCCESS:
+            attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
+        errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
+    if attempt.outcome.failure and RESENT_WARNING in attempt.retry_warnings:
+        attempt.outcome = replace(attempt.outcome, warnings=(*attempt.outcome.warnings, RESENT_WARNING))
 
 
 @log_hook_errors
@@ -354,6 +365,30 @@ def _pass_on_periodic_mark(sender: str, headers: dict[str, Any], body: Any, **_:
 
 
 @log_hook_errors
+def _pass_on_warnings(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+    """Tell a retry or a replacement what the attempts so far may have done, because only the last one gets a letter."""
+    attempt, fields = _current.get(), _get_fields(headers, body)
+    if attempt is None:
+        return
+    is_retry = sender == attempt.task_name and fields.get("retries")  # It can have another ID.
+    if not is_retry and fields.get("id") != attempt.task_id:
+        return
+    if _has_reached_soft_limit(attempt):
+        attempt.retry_warnings.add(INTERRUPTED_WARNING)
+    if journal.has_mark(attempt.slot, journal.SENT_ITSELF):  # The main process may be retrying a killed task.
+        attempt.retry_warnings.add(RESENT_WARNING)
+    headers.update({WARNING_HEADERS[warning]: fields.get("id") for warning in attempt.retry_warnings})
+
+
+def _has_reached_soft_limit(attempt: Attempt) -> bool:
+    """The task may have left its `except` block, and the journal may be unusable, so look at both."""
+    error = sys.exception()
+    if error is not None and any(isinstance(each, SoftTimeLimitExceeded) for each in walk(error)):
+        return True
+    return journal.has_mark(attempt.slot, journal.SOFT_LIMIT)
+
+
+@log_hook_errors
 def _find_reprs(task: Task, task_id: str, args: Any, kwargs: Any, **_: Any) -> None:
     if attempt := _get_attempt(task, task_id):  # Now, because the task can change its arguments.
         attempt.hiding_reprs = find_hiding_reprs(vars(task.request), args, kwargs)
@@ -369,30 +404,39 @@ def _pass_on_reprs(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 
 @log_hook_errors
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
-    attempt = _current.get()
-    if attempt and sender == attempt.task_name:
-        fields = _get_fields(headers, body)
+    attempt, fields = _current.get(), _get_fields(headers, body)
+    if attempt is None:
+        return
+    if sender == attempt.task_name:
         attempt.published[str(fields.get("id"))] = fields.get("retries")
         if attempt.recovery and fields.get("id") == attempt.task_id:
             now = datetime.now(UTC)
             attempt.retry_at = max(parse_eta(fields.get("eta")) or now, now)
-        if attempt.is_retried:
-            journal.mark(attempt.slot, journal.RETRIED)
+    workflow = body if isinstance(body, dict) else body[2:]
+    if attempt.is_retried:
+        journal.mark(attempt.slot, journal.RETRIED)
+    elif sender == attempt.task_name or any(each["task"] == attempt.task_name for each in _find_signatures(workflow)):
+        attempt.retry_warnings.add(RESENT_WARNING)
+        journal.mark(attempt.slot, journal.SENT_ITSELF)
 
 
 def _get_fields(headers: dict[str, Any], body: Any) -> dict[str, Any]:
     return body if isinstance(body, dict) else headers  # Protocol 1 or 2.
 
 
-def _contains_signature(value: Any, task_id: str | None, depth: int = _MAX_DEPTH) -> bool:
+def _contains_signature(body: Any, task_id: str | None) -> bool:
     """Return True if a message body has a signature with this ID. The last task of a replacement inherits the ID."""
+    return any(signature["options"].get("task_id") == task_id for signature in _find_signatures(body))
+
+
+def _find_signatures(value: Any, depth: int = _MAX_DEPTH) -> Iterator[dict[str, Any]]:
     if isinstance(value, dict):
-        if "task" in value and isinstance(value.get("options"), dict) and value["options"].get("task_id") == task_id:
-            return True
+        if "task" in value and isinstance(value.get("options"), dict):
+            yield value
         value = list(value.values())
-    return (
-        depth > 0 and isinstance(value, list | tuple) and any(_contains_signature(v, task_id, depth - 1) for v in value)
-    )
+    if depth > 0 and isinstance(value, list | tuple):
+        for item in value:
+            yield from _find_signatures(item, depth - 1)
 
 
 def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, error: BaseException | None) -> Outcome:
@@ -446,7 +490,7 @@ def _build_failed_outcome(
     return outcome
 
 
-def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> Outcome:
+def _find_caught_outcome(errors: CaughtErrors, state: str) -> Outcome:
     """Interpret an attempt that logged or reported an error, and then returned or raised Ignore."""
     has_returned = state == states.SUCCESS
     has_logged_error = errors.has_logged and has_returned
@@ -459,12 +503,11 @@ def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> 
         warning = RECOVERY_LOGGED_WARNING
     elif is_terminal(errors.chosen.error):
         reason = SourceReason.TERMINAL
-    warnings = (warning, RESENT_WARNING) if attempt.published else (warning,)
     return Outcome(
         states.FAILURE,
         errors.describe(errors.chosen),
         reason,
-        warnings,
+        (warning,),
         has_logged_error=has_logged_error,
         has_returned=has_returned,
         error_classes=list_error_classes(errors.chosen.error),
@@ -497,4 +540,5 @@ signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)
 signals.before_task_publish.connect(_pass_on_periodic_mark)
 signals.before_task_publish.connect(_pass_on_reprs)
+signals.before_task_publish.connect(_pass_on_warnings)
 signals.after_task_publish.connect(_record_publish)

@@ -48,9 +48,11 @@ from deadletters.client.messaging.messages import (
     REDELIVERED_HEADER,
     ROUTING_HEADER,
     SIGNATURE_CHANGED,
+    WARNING_HEADERS,
     Recovery,
     extend_time_limit,
     find_queues,
+    get_earlier_warnings,
     get_sent_parameters,
     is_redelivered,
     is_sent_by_beat,
@@ -68,7 +70,9 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.failures.warnings import (
     CAUGHT_WARNING,
+    INTERRUPTED_WARNING,
     REDELIVERED_WARNING,
+    RESENT_WARNING,
     TIME_LIMIT_WARNING,
     LetterWarning,
     WarningCode,
@@ -218,6 +222,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
             # A task in this process could change the original.
             if value and isinstance(value, dict | list) and self.request_dict.get(name) is value:
                 self.request_dict[name] = deepcopy(value)
+        for name in WARNING_HEADERS.values():
+            self.request_dict.pop(name, None)
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)
         if self.recovery:
@@ -264,8 +270,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
         retries = self.request_dict.get("retries")
         return retries if isinstance(retries, int) else 0
 
+    def get_slot(self) -> journal.Slot | None:
+        return self.delivery.slot if self.delivery else None
+
     def create_attempt(self) -> Attempt:
-        slot = self.delivery.slot if self.delivery else None
+        warnings = set(get_earlier_warnings(self.message.headers, self.id))
+        if self.task.acks_late and is_redelivered(self.message):
+            warnings.add(INTERRUPTED_WARNING)
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
             self.type,
@@ -274,7 +285,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.get_retries(),
             self.consumer.logged_reasons.get(self.type),
             excluded_errors,
-            slot=slot,
+            slot=self.get_slot(),
+            retry_warnings=warnings,
             follows_delivery=self.follows_delivery,
             is_periodic=is_sent_by_beat(self.message.headers, self.message.properties, self.id),
         )
@@ -395,6 +407,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def on_timeout(self, soft: bool, timeout: float) -> Any:
         if soft:
             self.has_reached_soft_limit = True  # The task may catch the exception, and fail with any other.
+            journal.mark(self.get_slot(), journal.SOFT_LIMIT)
             return super().on_timeout(soft, timeout)
         with self.handling_failure(_describe_error(TimeLimitExceeded(timeout))):
             return super().on_timeout(soft, timeout)
@@ -403,6 +416,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def handling_failure(self, outcome: Outcome) -> Iterator[None]:
         """Let Celery retry or requeue the task, and record the outcome otherwise, even if the result backend raises."""
         attempt = self.create_attempt()
+        if UNKNOWN_OUTCOME_WARNING in outcome.warnings:
+            attempt.retry_warnings.add(INTERRUPTED_WARNING)
         try:
             with attempt.observe():
                 yield
@@ -584,6 +599,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def find_warnings(self, *, is_queued: bool) -> Iterator[LetterWarning]:
         if self.has_reached_soft_limit and not (self.outcome and UNKNOWN_OUTCOME_WARNING in self.outcome.warnings):
             yield TIME_LIMIT_WARNING
+        if journal.has_mark(self.get_slot(), journal.SENT_ITSELF):  # A task that was killed cannot say so.
+            yield RESENT_WARNING
         yield from self.find_workflow_warnings()
         # Other tasks are acknowledged before they start, and do not wait in the worker for long.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from kombu.entity import Queue
 from kombu.message import Message
 
+from deadletters.common.failures.warnings import INTERRUPTED_WARNING, RESENT_WARNING, LetterWarning
 from deadletters.common.tokens import TOKEN_HEADER
 
 EXPECTED_KEY = "listed_in_throws"
@@ -31,6 +32,8 @@ REPLACEMENT_HEADER = "deadletters-replacement-id"
 """The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
 REDELIVERED_HEADER = "deadletters-redelivered-id"
 """The ID of a task that was redelivered before this retry. Its success may have a letter to close."""
+WARNING_HEADERS = {INTERRUPTED_WARNING: "deadletters-interrupted-id", RESENT_WARNING: "deadletters-resent-id"}
+"""The warnings that an attempt passes on to its retry, which another worker may run. Each header has the retry's ID."""
 PERIODIC_HEADER = "deadletters-periodic-id"
 """The ID of a task that beat has sent."""
 ROUTING_HEADER = "deadletters-routing"
@@ -141,6 +144,11 @@ def get_sent_parameters(headers: Mapping[str, Any], task_id: str | None) -> str:
     parameters = headers.get(PARAMETERS_HEADER)
     recovery = Recovery.from_headers(headers, task_id) if isinstance(parameters, str) else None
     return str(parameters) if recovery and not recovery.is_replacement else ""
+
+
+def get_earlier_warnings(headers: Mapping[str, Any], task_id: str | None) -> list[LetterWarning]:
+    """Return the warnings of a task's earlier attempts, but not those that it has copied from another task."""
+    return [warning for warning, name in WARNING_HEADERS.items() if task_id and headers.get(name) == task_id]
 
 
 def is_sent_by_beat(headers: Mapping[str, Any], properties: Mapping[str, Any], task_id: str | None) -> bool:

@@ -35,6 +35,7 @@ from deadletters.client.messaging.messages import (
     WORKFLOW_SENT_HEADER,
     Recovery,
     find_queues,
+    get_earlier_warnings,
     get_routing,
     remove_reprs,
 )
@@ -272,6 +273,7 @@ class Capture:
         if len(names) != 1:
             properties |= {name: message.delivery_info.get(name) or "" for name in ("exchange", "routing_key")}
             warnings = [*warnings, UNKNOWN_QUEUE_WARNING]
+        warnings = list(dict.fromkeys([*warnings, *get_earlier_warnings(headers, task_id)]))
         recovery = Recovery.from_headers(headers, task_id)
         if recovery and recovery.is_replacement:
             task_id, warnings = recovery.task_id, [*warnings, REPLACEMENT_WARNING]

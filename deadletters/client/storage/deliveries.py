@@ -38,6 +38,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.warnings import (
     BROKER_HAS_TASK_WARNING,
+    RESENT_WARNING,
     WORKER_DIED_WARNING,
     LetterWarning,
     WarningCode,
@@ -75,6 +76,10 @@ class Delivery:
     slot: Slot | None = None
     is_reported: bool = False
     is_answered: bool = False
+
+    def read_progress(self) -> int:
+        """Return the mark of a task that has no outcome."""
+        return journal.SENT_ITSELF if journal.has_mark(self.slot, journal.SENT_ITSELF) else journal.STARTED
 
 
 class Deliveries:
@@ -175,7 +180,7 @@ class Deliveries:
             ):
                 delivery.is_reported = True  # First, because the task can end at any moment.
                 if delivery.record_id in self.active:
-                    entry = Entry(delivery.values, is_acknowledged=request.message.acknowledged)
+                    entry = Entry(delivery.values, delivery.read_progress(), request.message.acknowledged)
                     yield self._describe(entry, self.worker, request.message.payload) | {"kind": "running"}
 
     def read_running(self, worker_id: str, *, early: bool = False) -> Iterator[tuple[str, bytes]]:
@@ -196,7 +201,7 @@ class Deliveries:
                 deaths = self.deaths.read(task)
                 if len(deaths) >= MIN_LOST_PROCESSES:
                     for record_id in deaths if len(deaths) == MIN_LOST_PROCESSES else deaths[-1:]:
-                        entry = Entry(delivery.values | {"record_id": record_id})
+                        entry = Entry(delivery.values | {"record_id": record_id}, delivery.read_progress())
                         self.capture.spool.store(self._describe(entry, self.worker, payload))
         except OSError as error:
             self._warn_about_write(error)
@@ -244,7 +249,7 @@ class Deliveries:
                     for record in _describe_finished(entry):
                         spool.store(record)
                     deaths.reset(entry.values["task"])
-                elif entry.progress == journal.STARTED or entry.is_acknowledged:
+                elif entry.progress in (journal.STARTED, journal.SENT_ITSELF) or entry.is_acknowledged:
                     spool.store(self._describe(entry, worker.values))
                     self.last_loss = time.monotonic()
                     if not entry.is_acknowledged and worker.progress != journal.STOPPING:
@@ -286,6 +291,7 @@ class Deliveries:
                     else []
                 ),
                 *(LetterWarning(WarningCode.WORKFLOW, text) for text in values["warnings"]),  # A journal has no others.
+                *([RESENT_WARNING] if entry.progress == journal.SENT_ITSELF else []),
                 *([] if entry.is_acknowledged else [BROKER_HAS_TASK_WARNING]),
             ],
         )

@@ -35,6 +35,10 @@ ACKNOWLEDGED = 5
 """The value of the second mark, which the main process sets."""
 LOGGED_PROBLEM = 6
 """Replaces `SUCCEEDED` if `Outcome.has_logged_problem`."""
+SENT_ITSELF = 7
+"""Replaces `STARTED` once the task has sent another task with its name."""
+SOFT_LIMIT = 8
+"""The main process puts this in the second mark. It leaves that mark's checksum, which stands for `ACKNOWLEDGED`."""
 
 _MARK = struct.Struct("<BI")
 """A value and the entry's checksum. A process that is being killed can mark a slot that has since been reused."""
@@ -103,12 +107,31 @@ def mark(slot: Slot | None, value: int) -> None:
     if slot is None:
         return
     path, offset, _, checksum = slot
+    content = bytes([value]) if value == SOFT_LIMIT else _MARK.pack(value, checksum)
+    if value in (ACKNOWLEDGED, SOFT_LIMIT):
+        offset += _MARK.size
     try:
-        if path not in _descriptors:
-            _descriptors[path] = open_own(path, os.O_WRONLY)
-        os.pwrite(_descriptors[path], _MARK.pack(value, checksum), offset + _MARK.size * (value == ACKNOWLEDGED))
+        os.pwrite(_get_descriptor(path), content, offset)
     except OSError:
-        pass  # The main process reports an unusable journal.
+        return  # The main process reports an unusable journal.
+
+
+def has_mark(slot: Slot | None, value: int) -> bool:
+    """Return True if any process has given the entry this mark, and no later one has replaced it."""
+    if slot is None:
+        return False
+    path, offset, _, checksum = slot
+    try:
+        head = _read_head(_get_descriptor(path), offset)
+    except OSError:
+        return False
+    return head.progress_checksum == checksum and value in (head.progress, head.acknowledged)
+
+
+def _get_descriptor(path: str) -> int:
+    if path not in _descriptors:
+        _descriptors[path] = open_own(path, os.O_RDWR)
+    return _descriptors[path]
 
 
 class Entry(NamedTuple):
@@ -149,13 +172,17 @@ class _Head(NamedTuple):
     checksum: int
 
 
+def _read_head(descriptor: int, offset: int) -> _Head:
+    return _Head._make(_HEAD.unpack(os.pread(descriptor, _HEAD.size, offset).ljust(_HEAD.size, b"\0")))
+
+
 def _read_entries(descriptor: int) -> Iterator[Entry | None]:
     """Erase each task's entry once the caller has handled it, so that another attempt continues with the next."""
     size, end = os.fstat(descriptor).st_size, 0
     for offset in range(0, size, BLOCK_BYTES):
         if offset < end:
             continue
-        head = _Head._make(_HEAD.unpack(os.pread(descriptor, _HEAD.size, offset).ljust(_HEAD.size, b"\0")))
+        head = _read_head(descriptor, offset)
         if not head.length:
             continue
         is_complete = _HEAD.size < head.length <= size - offset

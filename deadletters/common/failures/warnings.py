@@ -47,6 +47,14 @@ WORKER_DIED_WARNING = LetterWarning(
 TIME_LIMIT_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN, "The task reached its time limit. It may have done some or all of its work by then."
 )
+INTERRUPTED_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN,
+    "An earlier attempt reached its time limit or has no known result. It may have done some or all of the work.",
+)
+RESENT_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
+    "The task sent another task with the same name, which may do the work. Recovery may send one more.",
+)
 REDELIVERED_WARNING = LetterWarning(
     WarningCode.MAY_HAVE_RUN, "The broker delivered this task more than once. Another delivery may have done the work."
 )

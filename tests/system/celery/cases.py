@@ -189,6 +189,7 @@ case("retry_with_other_arguments", fails(runs=(2, 2, 2)), lambda s: s("retry_wit
 case("retry_with_other_headers", fails(runs=(2, 2, 2)))
 case("fail_after_retrying", fails(runs=(2, 2, 1)))
 case("retry_in_other_queue", fails(runs=(2, 2, 2)))
+case("retry_after_sending_itself", fails(runs=(3, 3, 1), has_warning=True), lambda s: s("poll", "send itself"))
 case("retry_unpublishable", fails("Reject|EncodeError"))
 
 # Hooks that raise. If Celery reports a failure of a task whose body has finished, the letter must have a warning.

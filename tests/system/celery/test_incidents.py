@@ -274,7 +274,7 @@ def test_failures_that_resemble_a_retry_a_time_limit_or_our_own_tasks_are_captur
     letters = {name: project.wait_for_letter(project.send(name)) for name in errors}
 
     assert all(error in letters[name].error_text.splitlines()[0] for name, error in errors.items())
-    assert [bool(letter.warnings) for letter in letters.values()] == [True, True, False, False, False]
+    assert [bool(letter.warnings) for letter in letters.values()] == [True, True, False, False, True]
 
 
 @pytest.mark.parametrize("pool", ["gevent", "eventlet"])

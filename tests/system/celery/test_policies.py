@@ -9,7 +9,7 @@ from django.utils import timezone
 from redis import Redis
 
 from deadletters.lifecycle.policies.decisions import decide
-from deadletters.models import DeadLetter, Decision, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, PolicyMode, RecoveryStatus
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support.budgets import AMPLE_SECONDS
@@ -122,3 +122,36 @@ def test_run_goes_on_without_a_person_if_a_killed_worker_had_prefetched_its_cana
     project.deployment.stop_worker()
     assert [project.count("finished", task_id) for task_id in task_ids] == [1] * 3
     assert refreshed(canary).recoveries_total == 1
+
+
+@pytest.mark.parametrize("setup", [Setup("prefork"), Setup("prefork", reporting="http")], ids=str)
+def test_no_policy_recovers_a_task_that_has_sent_itself(deploy, setup):
+    project = Project(deploy, setup, CELERY_WORKER_LOST_WAIT=0.1)
+    create_policy(source="shop" if setup.is_remote else "celery", message_type="poll", mode=PolicyMode.REPEAT)
+    task_ids = [
+        project.send("poll", args=["send itself"]),
+        project.send("poll", args=["send itself", "die"]),
+        project.send("poll", args=["send itself", "hang"], time_limit=3),
+    ]
+    letters = [project.wait_for_letter(task_id) for task_id in task_ids]
+    project.wait_for("waiting", killed := project.send("poll", args=["send itself", "hang"]))
+    project.deployment.kill_worker()
+    project.deployment.restart_worker()
+
+    for letter in (*letters, project.wait_for_letter(killed)):
+        assert [warning["code"] for warning in letter.warnings].count("has_copy") == 1
+        assert letter.next_recovery_at is None
+    assert project.wait_for_letter(project.send("poll", args=["die"])).next_recovery_at
+
+
+@pytest.mark.parametrize("setup", [Setup("prefork"), Setup("prefork", reporting="http")], ids=str)
+def test_time_limit_of_an_earlier_attempt_stops_an_ordinary_policy(deploy, setup):
+    create_policy(source="", message_type="poll")
+    project = Project(deploy, setup)
+
+    for step in ("hang", "hang quietly"):
+        letter = project.wait_for_letter(project.send("poll", args=[step], soft_time_limit=2))
+
+        assert [warning["code"] for warning in letter.warnings] == ["may_have_run"]
+        assert get_decision(letter).needs_person
+    assert project.wait_for_letter(project.send("poll", args=["fail"])).next_recovery_at

@@ -17,7 +17,6 @@ from deadletters.client import Subject, Terminal, attributed, report_failure
 from deadletters.client.error_classes import name_classes
 from deadletters.client.hooks.attempts import (
     CAUGHT_WARNING,
-    RESENT_WARNING,
     Attempt,
     ObservedTrace,
     Outcome,
@@ -27,6 +26,7 @@ from deadletters.client.messaging.messages import Recovery, restart_task
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.common.error_digests import digest_error
+from deadletters.common.failures.warnings import RESENT_WARNING
 from deadletters.common.log_records import RecordFactory
 from deadletters.contents.errors.fingerprints import compute_fingerprint
 
@@ -377,8 +377,23 @@ def test_a_recovery_keeps_only_a_past_eta(eta, is_kept):
     assert restart_task({"eta": eta})["eta"] == (eta if is_kept else None)
 
 
-def test_a_task_that_sends_itself_again_has_a_warning(run):
-    assert RESENT_WARNING in run(lambda: (send(), current_task.delay())).warnings
+@pytest.mark.parametrize("fail", [send, connect])
+@pytest.mark.parametrize(
+    "resend",
+    [
+        lambda task: task.delay(),
+        lambda task: task.s().apply_async(countdown=10),
+        lambda task: task.app.send_task(task.name),
+        lambda task: task.app.send_task("other", link=task.si()),
+        lambda task: (task.app.signature("other") | task.si()).delay(),
+    ],
+)
+def test_a_task_that_sends_itself_again_has_a_warning(run, resend, fail):
+    assert RESENT_WARNING in run(lambda: (resend(current_task), fail())).warnings
+
+
+def test_a_task_that_sends_another_task_has_no_warning(run, app):
+    assert run(lambda: (app.send_task("other"), connect())).warnings == ()
 
 
 @pytest.mark.parametrize("fail", [send, report_failure])

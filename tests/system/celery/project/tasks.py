@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from celery import Task, signals
-from celery.exceptions import Ignore, Reject, Retry
+from celery.exceptions import Ignore, Reject, Retry, SoftTimeLimitExceeded
 from celery.utils.log import get_task_logger
 from celery.worker.request import Request
 
@@ -521,6 +521,24 @@ def retry_with_other_headers(self):
 def retry_unpublishable(self, *args):
     if not is_fixed():
         raise self.retry(args=[object()], countdown=0)
+
+
+@task(bind=True, autoretry_for=[Exception], max_retries=2, default_retry_delay=0)
+def poll(self, *steps):
+    """Take the steps in the first attempt, and fail in each. Without steps, succeed."""
+    for step in () if self.request.retries or is_fixed() else steps:
+        if step == "send itself":
+            self.delay()
+        elif step == "die":
+            die()
+        elif step == "hang":
+            record("waiting", self.request)
+            hang_until_fixed()
+        elif step == "hang quietly":
+            with suppress(SoftTimeLimitExceeded):
+                hang_until_fixed()
+    if steps:
+        fail_until_fixed()
 
 
 # Reject and Ignore
