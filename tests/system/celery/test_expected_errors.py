@@ -40,9 +40,8 @@ def test_expected_errors_are_marked_excluded_ones_make_no_letter_and_all_are_cou
     assert project.wait_for_letter(expected[0]).get_warnings() == []
     marks = {str(letter.source_id): bool(get_letter(letter.pk).is_expected) for letter in DeadLetter.objects.all()}
     assert marks == {**dict.fromkeys(expected, True), unexpected: False, recovered: False}
-    assert set(
-        TaskCount.objects.values_list("task").annotate(Sum("succeeded"), Sum("failed"), Sum("logged_error"))
-    ) == {
+    counts = TaskCount.objects.filter(source=reopened.source_table)
+    assert set(counts.values_list("task").annotate(Sum("succeeded"), Sum("failed"), Sum("logged_error"))) == {
         ("reserve", 0, 7, 1),
         ("reserve_quietly", 0, 0, 1),
         ("retry_then_succeed", 1, 0, 0),
