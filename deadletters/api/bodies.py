@@ -13,7 +13,8 @@ from deadletters.base.fields import MAX_REASON
 from deadletters.base.filters import DISPOSITIONS, LetterFilter
 from deadletters.base.filters.fields import MAX_NAME
 from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
-from deadletters.recovery.plan import REMOVED_OPTIONS, WAIT_REMOVED, Duplicates
+from deadletters.base.removals import REMOVED_FIELDS
+from deadletters.recovery.plan import Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
@@ -59,7 +60,8 @@ class Body(serializers.Serializer):
     # Unknown keys are errors, because ignoring a misspelt `version` or `rate` would disable a safeguard.
     def to_internal_value(self, data: Any) -> Any:
         if isinstance(data, Mapping) and (unknown := sorted(data.keys() - self.fields.keys())):
-            raise serializers.ValidationError({unknown[0][:MAX_NAME]: [_("Unknown field.")]})
+            message = REMOVED_FIELDS.get(unknown[0], _("Unknown field."))
+            raise serializers.ValidationError({unknown[0][:MAX_NAME]: [message]})
         return super().to_internal_value(data)
 
 
@@ -185,13 +187,6 @@ class PlanOptions(Body):
     by_name = serializers.BooleanField(required=False, help_text="Choose `by_name` of the `call_choices`.")
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
     starts_at = TimeField(**CLEARABLE)
-
-    def to_internal_value(self, data: Any) -> Any:
-        if isinstance(data, Mapping) and "wait_seconds" in data:
-            raise serializers.ValidationError({"wait_seconds": [WAIT_REMOVED]})
-        if isinstance(data, Mapping) and (removed := data.keys() & REMOVED_OPTIONS.keys()):
-            raise serializers.ValidationError({name: [REMOVED_OPTIONS[name]] for name in removed})
-        return super().to_internal_value(data)
 
 
 class RunStart(RecoveryRequest):

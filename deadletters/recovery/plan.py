@@ -20,16 +20,6 @@ MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
 MAX_COUNTED = 10**9
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
-WAIT_REMOVED = gettext_lazy(
-    "Removed, because a run sends each letter once. To send letters again, add a recovery policy."
-)
-
-REMOVED_OPTIONS = {
-    "accept_logged_errors": gettext_lazy(
-        "Removed, because a task that returns has succeeded unless the workers' option logged_errors names it. "
-        "If a letter's own error is harmless, give up the letter."
-    ),
-}
 
 
 class Duplicates(models.TextChoices):
@@ -108,7 +98,7 @@ class Plan:
     def from_json(cls, values: Mapping[str, Any]) -> Self:
         """Parse the output of `as_json`. Missing keys get their defaults; unknown keys raise `ValidationError`."""
         if unknown := set(values) - {field.name for field in fields(cls)}:
-            raise field_error(min(unknown), str(REMOVED_OPTIONS.get(min(unknown), _("is not a plan option"))))
+            raise field_error(min(unknown), _("is not a plan option"))
         raw_start = values.get("starts_at")
         try:
             starts_at = None if raw_start in (None, "") else datetime.fromisoformat(str(raw_start))

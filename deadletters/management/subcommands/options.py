@@ -5,8 +5,9 @@ from typing import NoReturn, TypeVar
 from uuid import UUID
 
 from deadletters.base.filters import LetterFilter, ListFilter
+from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.management.subcommands.base import UsageError, parse_non_empty
-from deadletters.recovery.plan import WAIT_REMOVED, Duplicates, Plan
+from deadletters.recovery.plan import Duplicates, Plan
 
 FilterT = TypeVar("FilterT", bound=ListFilter)
 
@@ -22,7 +23,6 @@ _PLAN_OPTIONS = (
     "ignore_eta",
     "include_held",
     "skip_warned",
-    "accept_logged_errors",  # Only so that the plan refuses it, and names the alternative.
     "by_name",
     "by_position",
     "starts_at",
@@ -122,7 +122,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument(
         "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
     )
-    group.add_argument("--wait-seconds", type=_refuse_wait, help=SUPPRESS)
+    add_removed_option(parser, "--wait-seconds", "wait_seconds")
     group.add_argument(
         "--duplicates",
         choices=Duplicates.values,
@@ -131,7 +131,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument("--ignore-eta", action="store_true", default=None, help="send tasks now that are due later")
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
-    group.add_argument("--accept-logged-errors", action="store_true", default=None, help=SUPPRESS)
+    add_removed_option(parser, "--accept-logged-errors", "accept_logged_errors")
     group.add_argument(
         "--by-name",
         action="store_true",
@@ -172,5 +172,10 @@ def _parse_failure_count(text: str) -> int | str:
         raise ArgumentTypeError("must be a number or 'never'") from exc
 
 
-def _refuse_wait(_text: str) -> NoReturn:
-    raise ArgumentTypeError(str(WAIT_REMOVED))
+def add_removed_option(parser: ArgumentParser, flag: str, field: str) -> None:
+    """Refuse an option, with or without a value, with the error of one of `REMOVED_FIELDS`."""
+
+    def refuse(_value: str) -> NoReturn:
+        raise ArgumentTypeError(str(REMOVED_FIELDS[field]))
+
+    parser.add_argument(flag, nargs="?", const="", type=refuse, help=SUPPRESS)

@@ -156,6 +156,8 @@ def test_triage_sets_and_clears_fields():
         (["--owner=x"], "--group"),
         (["ID"], "--owner"),
         (["--group=ID", "--mute-until=soon"], "--mute-until"),
+        (["ID", "--mute-until=2099-01-01T12:00"], "mute its group"),
+        (["--group=ID", "--mute-until-build=2.0"], "until a time"),
         (["ID", "--ticket=x"], "Ticket"),
         (["--group=ID", "--decision=retry"], "--decision"),
         (["--group=ID", "--decision=give_up"], "none or hold"),

@@ -216,3 +216,11 @@ def test_run_that_would_wait_is_refused_in_favour_of_a_policy(api, letter):
     assert response.status_code == 422
     assert "policy" in response.content.decode()
     assert api.get(f"runs/{run_id}/").json()["starts_at"] is None
+
+
+def test_removed_mutes_name_their_alternatives(api, letter, group):
+    of_letter = api.patch(f"letters/{letter.pk}/", {"muted_until": "2099-01-01T12:00Z"})
+    until_build = api.patch(f"groups/{group.pk}/", {"muted_until_build": "2.0"})
+
+    assert "mute its group" in of_letter.text
+    assert "until a time" in until_build.text

@@ -10,7 +10,7 @@ from deadletters.base.filters.selection import Matching
 from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
-from deadletters.common.failures.warnings import CAUGHT_WARNING, RESENT_WARNING, WORKFLOW_SENT_WARNING
+from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs

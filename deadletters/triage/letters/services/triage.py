@@ -17,6 +17,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, field_error
+from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.base.wakeups import wake_scheduler
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
@@ -273,6 +274,8 @@ def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Ac
     requested = {action: get_action(action, TRIAGE_ACTIONS)} if action else {}
     for name in entered.keys() - (requested[action].fields if action else ()):
         setter = next((each for each in TRIAGE_ACTIONS.values() if name in each.fields and not each.values), None)
+        if name in REMOVED_FIELDS:
+            raise ValidationError({name: REMOVED_FIELDS[name]})
         if setter is None:
             raise field_error(name, _("cannot be changed"), code="read_only")
         requested[setter.name] = setter
