@@ -157,19 +157,13 @@ def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
 
 
 def _list_source_builds(unsettled: Collection[str]) -> list[int]:
-    """Return the id of the build of each source that runs a single one.
-
-    That is the build of all its live workers or, for a source without workers, the build of its latest failure.
-    """
+    """Return the id of the build of each source whose live workers all run one."""
     summaries = summarize_workers()
     ids: list[int] = []
     for source, connector in load_all_connectors().items():
-        if source in unsettled:
-            continue
-        generations = Generation.objects.filter(source=source)
-        if has_workers(connector):
-            generations = generations.filter(service=source, build=summaries[source].build)
-        ids += generations.order_by("-last_seen_at").values_list("pk", flat=True)[:1]
+        if has_workers(connector) and source not in unsettled:
+            generations = Generation.objects.filter(source=source, service=source, build=summaries[source].build)
+            ids += generations.values_list("pk", flat=True)
     return ids
 
 

@@ -222,12 +222,7 @@ def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
     if run.get_canaries().filter(state=ItemState.RECOVERED).exists() or _has_other_success(run):
         return True
     canaries = _get_unconfirmed_canaries(run)
-    letters = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id"))
-    for source in letters.values_list("source_table", flat=True).distinct():
-        of_source = canaries.filter(dead_letter_id__in=letters.filter(source_table=source).values("pk"))
-        if source == OUTBOX or _has_stayed_away(of_source, source, now):
-            return True
-    return False
+    return canaries.exists() and (run.only_source == OUTBOX or _has_stayed_away(canaries, run.only_source, now))
 
 
 def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
