@@ -1,4 +1,4 @@
-"""Drop the mutes of single letters, and mutes until a build."""
+"""Drop the mutes of single letters, and mutes until a build. Migration 0071 builds the index again."""
 
 from django.db import migrations, models
 
@@ -32,23 +32,6 @@ class Migration(migrations.Migration):
         migrations.RemoveField(
             model_name="failuregroup",
             name="muted_until_generation",
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                models.F("error_fingerprint"),
-                models.F("error_fingerprint_version"),
-                models.Func(
-                    output_field=models.TextField(),
-                    template="(left(message_type, 200) || ' ' || source_table || ' ' || recovery_status::text"
-                    " || operator_disposition::text || (next_recovery_at IS NULL)::text || (warnings IS NULL)::text"
-                    " || coalesce(left(hold_reason, 20), '')"
-                    " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\"",
-                ),
-                models.F("dead_lettered_at"),
-                condition=models.Q(("message_type__gte", ""), ("recovery_status__in", [0, 1, 2])),
-                name="wh_dead_letters_waits",
-            ),
         ),
         migrations.AddConstraint(
             model_name="deadletter",

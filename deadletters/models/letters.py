@@ -95,13 +95,24 @@ class HoldReason(models.TextChoices):
     EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
 
 
-WAIT_KEY_SQL = (
-    f"(left(message_type, {TYPE_PREFIX}) || ' ' || source_table || ' ' || recovery_status::text"
-    " || operator_disposition::text || (next_recovery_at IS NULL)::text || (warnings IS NULL)::text"
-    " || coalesce(left(hold_reason, 20), '')"
-    " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\""
+_DECISION_FACTS = (
+    *FailureKind._fields,
+    "recovery_status",
+    "operator_disposition",
+    "hold_reason",
+    "recovery_attempts",
+    "next_recovery_at IS NULL",
+    "destination IS NULL",
+    "origin -> 'route'",
+    "origin -> 'linked_tasks'",
+    "jsonb_path_query_array(warnings, '$[*].code')",
 )
-"""The stored facts that tell a letter which is left to a person from the others. See `groups.queries.waits`."""
+_JOINED_FACTS = " || ' ' || ".join(f"coalesce(({fact})::text, '')" for fact in _DECISION_FACTS)
+WAIT_KEY_SQL = f"(left(message_type, {TYPE_PREFIX}) || ' ' || md5({_JOINED_FACTS})) COLLATE \"C\""
+"""Letters with the same fingerprint and key are of one *kind*: they share a decision, apart from times and runs.
+
+The key starts with the type, so that its index can be searched by a prefix.
+"""
 
 QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
 """Orders the letters of a stream. It stays jsonb, because a cast could reject a row that another system writes."""

@@ -18,7 +18,6 @@ PAGE_SIZE = 5_000
 SAMPLE_SIZE = 20
 """The newest letters of each kind, on each page, whose wait is examined. So is the oldest."""
 
-# The letters of one kind agree in the stored facts that decide a wait.
 _KINDS_SQL = f"""
 SELECT k.*, f.group_id,
        deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[k.source], %(now)s) AS is_muted
@@ -39,8 +38,7 @@ SELECT k.*, f.group_id,
                       operator_disposition = {Disposition.HOLD_INDEFINITELY} AS is_held,
                       CASE source_table WHEN '{OUTBOX}' THEN destination WHEN '{PERSPECTIVES}' THEN perspective_name
                            ELSE left(message_type, {MAX_TYPE_LENGTH}) END AS lane,
-                      concat_ws(' ', {WAIT_KEY_SQL}, cause, source_reason, error_code, destination IS NULL,
-                                origin -> 'linked_tasks', jsonb_path_query_array(warnings, '$[*].code')) AS kind
+                      {WAIT_KEY_SQL} AS kind
                  FROM wh_dead_letters WHERE dead_letter_id = n.dead_letter_id LIMIT 1) l ON true
          GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, l.kind) k
   LEFT JOIN deadletters_group_fingerprints f USING (fingerprint, version)

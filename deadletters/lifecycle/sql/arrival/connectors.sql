@@ -197,19 +197,9 @@ BEGIN
         RETURNING l.dead_letter_id, m.is_new, m.failure_detail, m.import_key, m.token_cycle, m.item_id, m.recovered_number
     )
     SELECT jsonb_agg(f) INTO v_failures
-      FROM (SELECT *, NULL::text AS message_type, NULL::integer AS failure_reason, NULL::text AS fingerprint,
-                   NULL::smallint AS fingerprint_version, NULL::text AS source_reason, NULL::text AS error_class,
-                   NULL::text AS error_code, NULL::jsonb AS warning_codes
-              FROM reopened
+      FROM (SELECT * FROM reopened
             UNION ALL
-            SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL, message_type, failure_reason,
-                   -- A letter that has linked tasks, a count or no destination needs its own decision. So does one
-                   -- with warnings, if it may have an ETA or has a chosen destination.
-                   CASE WHEN destination IS NOT NULL AND sends = 0 AND NOT origin ? 'linked_tasks'
-                             AND (warnings IS NULL OR origin ->> 'message_format' IS DISTINCT FROM 'celery'
-                                                      AND origin #> '{route, chosen}' IS NULL) THEN fingerprint END,
-                   fingerprint_version, source_reason, error_class, error_code, jsonb_path_query_array(warnings, '$[*].code')
-              FROM messages WHERE is_new) f;
+            SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
     -- A receipt may have overtaken the report of an earlier failure.
     PERFORM deadletters_apply_event(array_agg(m.dead_letter_id), 'succeed', p_now)

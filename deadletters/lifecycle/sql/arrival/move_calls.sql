@@ -39,22 +39,21 @@ END $$;
 
 -- Returns the letters of p_failures that deadletters_apply_policies may have to change.
 --
--- A new letter is inserted as open and with the end of its first delay, which is usually right. New letters with the same
--- type, cause, reasons, error, fingerprint and warnings get the same decision, so checking one of them is enough. All have
--- one source.
+-- A new letter is inserted as open and with the end of its first delay, which is usually right. New letters of one kind
+-- (see WAIT_KEY_SQL) and with the same ETA get the same decision, so checking one of them is enough.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN ARRAY(
         SELECT unnest(similar_letters.ids)
           FROM (SELECT array_agg(f.dead_letter_id) AS ids
-                  FROM jsonb_to_recordset(p_failures) AS f(
-                       dead_letter_id uuid, is_new boolean, cause text, failure_reason integer, fingerprint text,
-                       fingerprint_version smallint, message_type text, source_reason text, error_class text, error_code text,
-                       warning_codes jsonb)
-                 GROUP BY f.message_type, f.cause, f.failure_reason, f.fingerprint, f.fingerprint_version,
-                          f.source_reason, f.error_class, f.error_code, f.warning_codes,
-                          CASE WHEN NOT f.is_new OR f.fingerprint IS NULL THEN f.dead_letter_id END) similar_letters
+                  FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean)
+                 CROSS JOIN LATERAL (
+                       SELECT error_fingerprint, error_fingerprint_version, {{wait_key}} AS key,
+                              deadletters_get_eta(dead_letter_id, metadata, origin, envelope, p_now) AS eta
+                         FROM wh_dead_letters WHERE dead_letter_id = f.dead_letter_id LIMIT 1) l
+                 GROUP BY l.error_fingerprint, l.error_fingerprint_version, l.key, l.eta,
+                          CASE WHEN NOT f.is_new THEN f.dead_letter_id END) similar_letters
          WHERE CASE WHEN cardinality(similar_letters.ids) = 1 THEN true
                     ELSE (SELECT d.changes IS NOT NULL
                             FROM deadletters_decide(similar_letters.ids[1:1], p_now, p_is_saving => true) d) END);
@@ -139,8 +138,6 @@ END $$;
 -- p_failures: array of objects, one per letter, with these keys. Only the first two are required.
 --     dead_letter_id, is_new: the letter, and whether it was created.
 --     failure_detail: the letter's, from which the subjects are taken.
---     message_type, cause, failure_reason, fingerprint, fingerprint_version, source_reason, error_class, error_code,
---         warning_codes: the letter's, if it may share its decision; see deadletters_find_undecided.
 --     item_id: the run item that sent the message.
 --     last_reported_error, import_key: for the occurrence.
 --     recovered_number: with an import_key, the occurrence whose recovery has failed, if any.

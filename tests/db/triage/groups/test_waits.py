@@ -49,6 +49,7 @@ def classify(**options):
     ("fields", "decision", "expected"),
     [
         ({"cause": "terminal"}, "manual", PERSON),
+        ({"cause": "terminal", "next_recovery_at": TOMORROW}, "manual", PERSON),
         ({}, "manual", PERSON),
         ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", PERSON),
         ({"warnings": IN_FLIGHT}, "in_flight", PERSON),
