@@ -9,6 +9,7 @@ from django.db import models
 from django.db.models.functions import Now
 from django.utils.translation import gettext_lazy as _
 
+DEFAULT_OUTAGE_MINUTES = 60
 ALERT_MESSAGE_TYPE = "deadletters.Alert"
 """The type of the outbox messages that carry notifications. Alert rules ignore the outbox's letters of this type."""
 
@@ -63,8 +64,8 @@ class AlertRule(models.Model):
     )
     outage_minutes = models.PositiveIntegerField(
         "call a person after (minutes)",
-        default=60,
-        db_default=60,
+        default=DEFAULT_OUTAGE_MINUTES,
+        db_default=DEFAULT_OUTAGE_MINUTES,
         validators=[MinValueValidator(1), MaxValueValidator(525_600)],
         help_text=_("The minutes that an incident or an outage gets to clear by itself. Retries go on."),
     )
@@ -112,6 +113,7 @@ class Incident(models.Model):
         regressed_at: The time of the group's latest regression that the rule has seen.
         named_tasks: The tasks that have been named as needing a person, and still do. Not masked.
         overdue_tasks: Those for which a person has been called, although automation has their letters.
+        called_groups: The groups that those letters are in. The overview lists them as needing a person.
         paged_queue: If a person has been called through the page of a stall, its source. See `alerts.stalls`.
         announced_letters: The number of its letters when its start or its growth was last announced.
         due_at: When to read its letters again. None once it has ended and all of them are finished.
@@ -128,6 +130,7 @@ class Incident(models.Model):
     has_ended = models.BooleanField(default=False)
     named_tasks = ArrayField(models.TextField(), default=list)
     overdue_tasks = ArrayField(models.TextField(), default=list)
+    called_groups = ArrayField(models.UUIDField(), default=list, db_default=[])
     paged_queue = models.TextField(default="")
     announced_letters = models.BigIntegerField(default=0)
     due_at = models.DateTimeField(null=True)
@@ -187,6 +190,7 @@ class Stall(models.Model):
             are left from a stall that has called a person.
         first_seen_at: When a check first saw it.
         called_at: When the rule said that it needs a person.
+        called_groups: From then on, the groups of its unfinished letters. The overview lists them as needing a person.
         has_ended: It has had a success, or has no work left. The same check deletes the row.
     """
 
@@ -199,6 +203,7 @@ class Stall(models.Model):
     first_seen_at = models.DateTimeField()
     is_announced = models.BooleanField(default=False)
     called_at = models.DateTimeField(null=True)
+    called_groups = ArrayField(models.UUIDField(), default=list, db_default=[])
     has_ended = models.BooleanField(default=False)
 
     class Meta:

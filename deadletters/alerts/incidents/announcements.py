@@ -95,6 +95,9 @@ def _check_incident(
     is_over = is_up_to_date and is_quiet(incident, now) and not progress.is_automatic
     news = _find_news(incident, group, progress, now, is_ending=is_over and not incident.has_ended, is_pager=is_pager)
     incident.paged_queue = "" if had_own_page else _choose_page(incident, progress, news, paged_lanes)
+    incident.called_groups = list(
+        {pk for task in incident.overdue_tasks for pk in progress.failing_groups.get(task, ())}
+    )
     _save(incident, progress, now)
 
     if is_pager and had_own_page and not incident.has_called:

@@ -81,6 +81,7 @@ class Progress:
         automatic_waits: The same for the letters that automation has.
         other_waits: The same for those that are set aside.
         failing_since: For each task that automation has, when we first saw such a letter fail, unless it is set aside.
+        failing_groups: For each of those tasks, the groups that such letters are in now.
         retry_at: The earliest known time of a retry.
         is_automatic: Automation has not finished with some letter.
     """
@@ -97,6 +98,7 @@ class Progress:
     automatic_waits: dict[str, Wait] = field(default_factory=dict)
     other_waits: dict[str, Wait] = field(default_factory=dict)
     failing_since: dict[str, datetime] = field(default_factory=dict)
+    failing_groups: dict[str, set[UUID]] = field(default_factory=dict)
     retry_at: datetime | None = None
     is_automatic: bool = False
 
@@ -160,5 +162,7 @@ def _add_automatic_wait(progress: Progress, kind: Row, wait: Wait, now: datetime
     if not kind.is_muted and not kind.is_held:
         since = progress.failing_since.get(kind.task, kind.first_failed_at)
         progress.failing_since[kind.task] = min(since, kind.first_failed_at)
+        if kind.group_id:
+            progress.failing_groups.setdefault(kind.task, set()).add(kind.group_id)
     if retry_at := wait.decision.waits_until or (now if wait.decision.decision in _DUE_NOW else None):
         progress.retry_at = max(min(progress.retry_at or retry_at, retry_at), now)

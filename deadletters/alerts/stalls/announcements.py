@@ -8,7 +8,14 @@ from django.db import OperationalError, transaction
 from deadletters.alerts.conditions import matches_type
 from deadletters.alerts.findings import Finding
 from deadletters.alerts.stalls import texts
-from deadletters.alerts.stalls.lanes import STALLED_AFTER, Lane, find_lanes, get_last_successes, has_unfinished_letters
+from deadletters.alerts.stalls.lanes import (
+    STALLED_AFTER,
+    Lane,
+    find_lanes,
+    get_last_successes,
+    has_unfinished_letters,
+    list_groups,
+)
 from deadletters.alerts.stalls.texts import CallReason
 from deadletters.base.timeouts import is_timeout
 from deadletters.models import Alert, AlertRule, IncidentScope, RecoveryPolicy, Stall
@@ -67,9 +74,16 @@ def _check_queue(rule: AlertRule, source: str, now: datetime, *, is_pager: bool)
                 current.append(stall)
 
     findings = _announce(rule, current, lanes, now, is_pager=is_pager)
+    _save_called_groups(rule, source)
     if not is_pager:
         findings += texts.describe_ends(source, moving=moving, idle=[stall for stall in idle if not stall.is_partial])
     return findings
+
+
+def _save_called_groups(rule: AlertRule, source: str) -> None:
+    for stall in rule.stalls.filter(source=source, called_at__isnull=False):
+        stall.called_groups = list_groups(source, stall.lane, stall.started_at)
+        stall.save(update_fields=["called_groups"])
 
 
 def _find_new_stalls(

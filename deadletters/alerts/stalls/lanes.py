@@ -9,14 +9,14 @@ from functools import cached_property
 from uuid import UUID
 
 from django.core.exceptions import ObjectDoesNotExist
-from django.db.models import Max, Q, QuerySet
+from django.db.models import Max, OuterRef, Q, QuerySet, Subquery
 
 from deadletters.alerts.channels import DESTINATION_PREFIX
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
 from deadletters.contents.errors.fingerprints import Fingerprint, compute_fingerprint
 from deadletters.lifecycle.policies.decisions import choose_policies, decide
 from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, TaskCount
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, RecoveryPolicy, TaskCount
 from deadletters.models.letters import FailureKind
 from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.queues.queries import pauses
@@ -225,11 +225,24 @@ def get_last_successes(source: str, names: Collection[str], now: datetime) -> di
     return {by_task[task]: at for task, at in counts.values_list("task").annotate(Max("last_success_at"))}
 
 
-def has_unfinished_letters(source: str, name: str, since: datetime, now: datetime) -> bool:
-    """Return True if one of the newest letters that a lane has had since a time is neither closed nor set aside."""
+def _select_unfinished_letters(source: str, name: str, since: datetime) -> QuerySet[DeadLetter]:
     letters = DeadLetter.objects.filter(
         source_table=source, dead_lettered_at__gte=since, recovery_status__in=UNRESOLVED
     )
-    newest = letters.filter(**{pauses.LANE_FIELDS[Source(source)]: name}).order_by("-dead_lettered_at")
+    return letters.filter(**{pauses.LANE_FIELDS[Source(source)]: name}).order_by("-dead_lettered_at")
+
+
+def list_groups(source: str, name: str, since: datetime) -> list[UUID]:
+    """Return the groups of the newest unfinished letters that a lane has had since a time."""
+    groups = GroupFingerprint.objects.filter(
+        fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
+    )
+    letters = _select_unfinished_letters(source, name, since)
+    return list(set(letters.values_list(Subquery(groups.values("group_id")), flat=True)[:SCAN_LIMIT]) - {None})
+
+
+def has_unfinished_letters(source: str, name: str, since: datetime, now: datetime) -> bool:
+    """Return True if one of the newest letters that a lane has had since a time is neither closed nor set aside."""
+    newest = _select_unfinished_letters(source, name, since)
     decisions = decide(list(newest.values_list("pk", flat=True)[:MAX_LETTERS]), now=now)
     return any(each.needs_person or each.is_automatic for each in decisions.values())
