@@ -105,10 +105,6 @@ class FailureGroup(models.Model):
             # For the sort orders of the group list.
             models.Index(name="deadletters_groups_last_seen", fields=["-last_seen_at", "-group_id"]),
             models.Index(name="deadletters_groups_most_open", fields=["-open_letters", "-group_id"]),
-            # For the overview.
-            models.Index(
-                name="deadletters_groups_unfinished", fields=["-last_seen_at"], condition=Q(is_finished=False)
-            ),
             # For applying a group's hold to its new letters.
             models.Index(
                 name="deadletters_groups_held",
@@ -190,14 +186,17 @@ class GroupAlias(models.Model):
 
 
 class GroupCount(models.Model):
-    """The number of letters by fingerprint, source, status and disposition."""
+    """The number of letters by fingerprint, source, status, disposition and whether they have a `next_recovery_at`."""
 
-    pk = models.CompositePrimaryKey("fingerprint", "version", "source_table", "recovery_status", "operator_disposition")
+    pk = models.CompositePrimaryKey(
+        "fingerprint", "version", "source_table", "recovery_status", "operator_disposition", "is_scheduled"
+    )
     fingerprint = models.CharField(max_length=16)
     version = models.SmallIntegerField()
     source_table = models.TextField(choices=Source)
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     operator_disposition = models.SmallIntegerField(choices=Disposition)
+    is_scheduled = models.BooleanField(db_default=False)
     n = models.BigIntegerField(db_default=0)
 
     class Meta:
@@ -254,6 +253,7 @@ class GroupDelta(models.Model):
     source_table = models.TextField(choices=Source)
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     operator_disposition = models.SmallIntegerField(choices=Disposition)
+    is_scheduled = models.BooleanField(db_default=False)
     n = models.IntegerField()
     occurrence_count = models.IntegerField(db_default=0)
     minute = models.DateTimeField(null=True)

@@ -68,11 +68,11 @@ def test_counters_match_recount() -> None:
 
     counted = fetch_all(
         "SELECT fingerprint, version::integer, source_table, recovery_status::integer, operator_disposition::integer,"
-        " n FROM deadletters_group_counts WHERE n <> 0"
+        " is_scheduled, n FROM deadletters_group_counts WHERE n <> 0"
     )
     recounted = fetch_all(
         "SELECT error_fingerprint, error_fingerprint_version::integer, source_table, recovery_status,"
-        " operator_disposition, count(*) FROM wh_dead_letters GROUP BY 1, 2, 3, 4, 5"
+        " operator_disposition, next_recovery_at IS NOT NULL, count(*) FROM wh_dead_letters GROUP BY 1, 2, 3, 4, 5, 6"
     )
     assert sorted(counted) == sorted(recounted)
     assert sum(row[-1] for row in counted) == COUNT

@@ -8,17 +8,18 @@ LOCK_TIMEOUT = "10s"
 
 # Each statement appends the difference between the actual and the recorded counts, for the roll-up to apply.
 _CORRECT_GROUPS = """
-INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                      seen_at)
-SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n),
+INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition,
+                                      is_scheduled, n, seen_at)
+SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, sum(n),
        CASE WHEN sum(n) > 0 THEN max(seen_at) END
-  FROM (SELECT fingerprint, version, source_table, recovery_status, operator_disposition, -n AS n, NULL AS seen_at
-          FROM deadletters_group_totals
+  FROM (SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, -n AS n,
+               NULL AS seen_at
+          FROM deadletters_group_counters
         UNION ALL
-        SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, 1,
-               dead_lettered_at
+        SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition,
+               next_recovery_at IS NOT NULL, 1, dead_lettered_at
           FROM wh_dead_letters) c
- GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0
+ GROUP BY 1, 2, 3, 4, 5, 6 HAVING sum(n) <> 0
 """
 _CORRECT_SUBJECTS = """
 INSERT INTO deadletters_subject_deltas (subject_key, recovery_status, subject_type, subject_id, n, seen_at)

@@ -8,13 +8,13 @@
 
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                          occurrence_count, minute, generation, seen_at)
+    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition,
+                                          is_scheduled, n, occurrence_count, minute, generation, seen_at)
     SELECT w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
-           w.operator_disposition, count(*), count(*), date_trunc('minute', w.dead_lettered_at, 'UTC'),
-           left(w.generation, 200), max(w.dead_lettered_at)
+           w.operator_disposition, w.next_recovery_at IS NOT NULL, count(*), count(*),
+           date_trunc('minute', w.dead_lettered_at, 'UTC'), left(w.generation, 200), max(w.dead_lettered_at)
       FROM new_rows w
-     GROUP BY 1, 2, 3, 4, 5, 8, 9;
+     GROUP BY 1, 2, 3, 4, 5, 6, 9, 10;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_count_inserted AFTER INSERT ON wh_dead_letters
@@ -43,39 +43,40 @@ BEGIN
                o.error_fingerprint AS old_fingerprint, o.error_fingerprint_version AS old_version,
                o.source_table AS old_source, o.recovery_status AS old_status,
                o.operator_disposition AS old_disposition, o.generation AS old_generation,
+               o.next_recovery_at IS NOT NULL AS was_scheduled, w.next_recovery_at IS NOT NULL AS is_scheduled,
                w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
                w.operator_disposition
           FROM old_rows o JOIN new_rows w ON w.dead_letter_id = o.dead_letter_id
          WHERE (o.error_fingerprint, o.error_fingerprint_version, o.source_table, o.recovery_status,
-                o.operator_disposition, o.occurrence_count)
+                o.operator_disposition, o.next_recovery_at IS NULL, o.occurrence_count)
                IS DISTINCT FROM
                (w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
-                w.operator_disposition, w.occurrence_count)
+                w.operator_disposition, w.next_recovery_at IS NULL, w.occurrence_count)
     ), adjustments AS (
         SELECT c.old_fingerprint AS fingerprint, c.old_version AS version, c.old_source AS source_table,
-               c.old_status AS recovery_status, c.old_disposition AS operator_disposition, -1 AS n, 0 AS occurrence_count,
-               NULL::timestamptz AS minute, '' AS generation, NULL::timestamptz AS seen_at
+               c.old_status AS recovery_status, c.old_disposition AS operator_disposition, c.was_scheduled AS is_scheduled,
+               -1 AS n, 0 AS occurrence_count, NULL::timestamptz AS minute, '' AS generation, NULL::timestamptz AS seen_at
           FROM changed c
         UNION ALL
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
-               c.operator_disposition, 1, 0, NULL, '', NULL
+               c.operator_disposition, c.is_scheduled, 1, 0, NULL, '', NULL
           FROM changed c
         UNION ALL
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
-               c.operator_disposition, 0, 1, date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.generation, 200),
-               c.dead_lettered_at
+               c.operator_disposition, c.is_scheduled, 0, 1, date_trunc('minute', c.dead_lettered_at, 'UTC'),
+               left(c.generation, 200), c.dead_lettered_at
           FROM changed c WHERE c.failed_again OR c.refingerprinted
         UNION ALL
-        SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, 0, -1,
+        SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, c.was_scheduled, 0, -1,
                date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.old_generation, 200), NULL
           FROM changed c WHERE c.refingerprinted
     ), insert_group_deltas AS (
-        INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                              occurrence_count, minute, generation, seen_at)
-        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n), sum(occurrence_count),
-               minute, generation, max(seen_at)
+        INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition,
+                                              is_scheduled, n, occurrence_count, minute, generation, seen_at)
+        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, sum(n),
+               sum(occurrence_count), minute, generation, max(seen_at)
           FROM adjustments
-         GROUP BY 1, 2, 3, 4, 5, 8, 9
+         GROUP BY 1, 2, 3, 4, 5, 6, 9, 10
         HAVING sum(n) <> 0 OR sum(occurrence_count) <> 0
     )
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
@@ -97,11 +98,11 @@ CREATE TRIGGER deadletters_count_updated AFTER UPDATE ON wh_dead_letters
 -- checking it would account for a third of the cost of a move.
 CREATE FUNCTION deadletters_count_deleted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n)
+    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, n)
     SELECT r.error_fingerprint, r.error_fingerprint_version, r.source_table, r.recovery_status,
-           r.operator_disposition, -count(*)
+           r.operator_disposition, r.next_recovery_at IS NOT NULL, -count(*)
       FROM old_rows r
-     GROUP BY 1, 2, 3, 4, 5;
+     GROUP BY 1, 2, 3, 4, 5, 6;
     WITH deleted_subjects AS (
         DELETE FROM deadletters_subjects s
          WHERE s.dead_letter_id = ANY (ARRAY(SELECT r.dead_letter_id FROM old_rows r))
@@ -170,10 +171,11 @@ BEGIN
          WHERE id <= (SELECT max(id) FROM (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit) batch)
         RETURNING *, date_trunc('hour', minute, 'UTC') AS hour
     ), update_counts AS (
-        INSERT INTO deadletters_group_counts AS c (fingerprint, version, source_table, recovery_status, operator_disposition, n)
-        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n)
-          FROM deltas GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0 ORDER BY 1, 2, 3, 4, 5
-        ON CONFLICT (fingerprint, version, source_table, recovery_status, operator_disposition)
+        INSERT INTO deadletters_group_counts AS c (
+               fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, n)
+        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, sum(n)
+          FROM deltas GROUP BY 1, 2, 3, 4, 5, 6 HAVING sum(n) <> 0 ORDER BY 1, 2, 3, 4, 5, 6
+        ON CONFLICT (fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled)
         DO UPDATE SET n = c.n + excluded.n
     ), register_builds AS (
         -- For a source without workers, a failure is the only evidence that its build has been deployed.
@@ -345,10 +347,15 @@ BEGIN
     RETURN v_applied;
 END $$;
 
+-- The counts and their pending deltas. Only a sum of these rows is a number of letters.
+CREATE VIEW deadletters_group_counters AS
+    SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, n
+      FROM deadletters_group_counts
+    UNION ALL
+    SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, n::bigint
+      FROM deadletters_group_deltas;
+
 -- Exact letter counts per fingerprint, source, status and disposition, including pending deltas.
 CREATE VIEW deadletters_group_totals AS
     SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n)::bigint AS n
-      FROM (SELECT fingerprint, version, source_table, recovery_status, operator_disposition, n FROM deadletters_group_counts
-            UNION ALL
-            SELECT fingerprint, version, source_table, recovery_status, operator_disposition, n FROM deadletters_group_deltas) c
-     GROUP BY 1, 2, 3, 4, 5;
+      FROM deadletters_group_counters GROUP BY 1, 2, 3, 4, 5;

@@ -51,9 +51,7 @@ def count_by_group(group_ids: Sequence[UUID]) -> Mapping[UUID, LetterCounts]:
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
         SELECT f.group_id, t.source_table, t.recovery_status, sum(t.n)::bigint
-          FROM (SELECT fingerprint, version, source_table, recovery_status, n FROM deadletters_group_counts
-                UNION ALL
-                SELECT fingerprint, version, source_table, recovery_status, n FROM deadletters_group_deltas) t
+          FROM deadletters_group_counters t
           JOIN fingerprints f USING (fingerprint, version)
          WHERE t.fingerprint = ANY (ARRAY(SELECT fingerprint FROM fingerprints))
          GROUP BY 1, 2, 3 HAVING sum(t.n) <> 0 ORDER BY 2, 3
