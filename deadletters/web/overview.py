@@ -44,7 +44,8 @@ def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> tren
 
 def _load_groups(request: HttpRequest, now: datetime, source: str | None) -> Any:
     previous_visit = visits.get_previous_visit(request.session)
-    return backlog.get_backlog(now=now, source=source, previous_visit=previous_visit, check_all=_wants_all(request))
+    limit = backlog.MAX_GROUPS if _wants_all(request) else backlog.TOP_GROUPS
+    return backlog.get_backlog(now=now, source=source, previous_visit=previous_visit, limit=limit)
 
 
 def _load_recovered(request: HttpRequest, now: datetime, source: str | None) -> Any:
@@ -175,6 +176,5 @@ def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load
         "name": name,
         "title": definition.title,
         "template": f"deadletters/overview/_{name}.html",
-        "max_groups": backlog.MAX_GROUPS if _wants_all(request) else backlog.TOP_GROUPS,
         "result": load_section(name, lambda: definition.load(request, now, source)) if load else None,
     }

@@ -80,21 +80,19 @@ def pages(bench: Bench) -> None:
 
     token = create_token(user=reader, owner=reader, days=1)["token"]
     times["API list"] = measure("API list", reverse("deadletters_api:letter_list"), authorization=f"Bearer {token}")
-    for name in ("API list", "metrics"):
-        bench.check(f"{name} / list", times[name] / times["list"], at_most=1)
+    for name, limit in {"API list": 1, "metrics": 1, "overview": 2, "groups": 2}.items():
+        bench.check(f"{name} / list", times[name] / times["list"], at_most=limit)
 
     command = peers.get_command("admin_list", bench.letters, RARE_TEXT, bench.repeats)
     admin_times = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
     for name, milliseconds in admin_times.items():
         admin = bench.report(f"admin {name}", "ms", [Sample(value) for value in milliseconds])
         bench.check(f"admin / {name}", admin / times[name], at_least=15 if name == "list" else 10)
-    bench.check("overview / list", times["overview"] / times["list"], at_most=2)
     # Common attributes and affected subjects read many letters. They load separately and are exempt from the target.
     ratios = {name: times[name] / times["list"] for name in times if not re.search("attributes|affected", name)}
     slowest, *others = sorted(ratios, key=ratios.get, reverse=True)
     for name in [slowest, *(name for name in others if ratios[name] > 3)]:
         bench.check(f"{name} / list", ratios[name], at_most=3)
-    measure("overview, all groups on request", f"{reverse('deadletters:overview_section', args=['groups'])}?groups=all")
 
     url = f"{reverse('deadletters:affected_list')}?group={create_large_group(bench.letters // 10).pk}"
     if "data-limit" in client.get(url, headers={"hx-request": "true"}).text:

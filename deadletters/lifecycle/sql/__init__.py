@@ -21,7 +21,7 @@ from deadletters.common.failures.reasons import EXPIRY_REASONS, LOST_WORKER_REAS
 from deadletters.lifecycle import rules
 from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.activity import ERASED
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE, DEFAULT_OUTAGE_MINUTES
 from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, FailureKind
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
@@ -71,6 +71,7 @@ FILES = [
     "recovery/runs.sql",
     "recovery/timeouts.sql",
     "rules/waits.sql",
+    "triage/unfinished.sql",
 ]
 
 
@@ -94,6 +95,7 @@ CONSTANTS = {
     "wait_key": WAIT_KEY_SQL,
     "facts": ", ".join(f"'{name}', p_letter.{name}" for name in FailureKind._fields),
     "fact_columns": ", ".join(map(_define_column, FailureKind._fields)),
+    "default_outage_minutes": str(DEFAULT_OUTAGE_MINUTES),
     "erased": ERASED,
     "alert_type": _render_values([ALERT_MESSAGE_TYPE]),
     "rule_position": str(RULE_POSITION),

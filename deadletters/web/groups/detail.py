@@ -26,6 +26,7 @@ from deadletters.triage.groups import links
 from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
 from deadletters.triage.groups.queries.mutes import has_mute
 from deadletters.triage.groups.queries.next_steps import list_next_steps
+from deadletters.triage.groups.queries.unfinished import is_overdue
 from deadletters.triage.groups.services import ends_own_decision, list_released_sources
 from deadletters.triage.letters import services
 from deadletters.triage.letters.descriptions import described
@@ -229,12 +230,14 @@ def _get_figures_context(
     waits = [wait for step in steps.value or () for wait in step.waits]
     # The waits add a task whose letters are all older than the newest.
     letter_ids = [*(letter.pk for letter in newest.letters), *(wait.letter_id for wait in waits)]
+    has_automatic_step = any(wait.is_automatic for wait in waits)
     return {
         "newest": newest,
         "rates": rates.get_rates(row, newest.letters, rates_start, now),
         **trend._asdict(),
         "steps": steps,
-        "has_automatic_step": any(wait.is_automatic for wait in waits),
+        "has_automatic_step": has_automatic_step,
+        "is_overdue": has_automatic_step and not row.is_muted and is_overdue(row.group.pk, source=row.source, now=now),
         "coverage": coverage.get_coverage(letter_ids),
         "waiting_runs": list_waiting_runs(row.group.pk, row.source, now),
     }

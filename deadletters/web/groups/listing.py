@@ -67,7 +67,7 @@ def group_list(request: HttpRequest) -> HttpResponse:
             visits.record_visit(request.session)
             context["suggestions"] = listing.get_suggestions()
         page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
-        context["page"] = replace(page, rows=group_rows.add_waits(page.rows, now=now, source=filters.source_table))
+        context["page"] = replace(page, rows=group_rows.add_shares(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
     return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
 
@@ -92,7 +92,7 @@ def refresh_rows(request: HttpRequest) -> HttpResponse:
     rows = group_rows.build_rows(groups, now=now, previous_visit=previous_visit, source=source)
     context = {
         "source": filters.source,
-        "rows": group_rows.add_waits(rows, now=now, source=source),
+        "rows": group_rows.add_shares(rows, now=now, source=source),
         "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0,
         "cap": NEW_GROUPS_CAP,
         "now": now,

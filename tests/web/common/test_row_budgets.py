@@ -14,12 +14,12 @@ from django.utils import timezone
 from deadletters.contents.payloads.letters import get_view_version
 from deadletters.lifecycle.rules import OPEN
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RunKind
-from deadletters.reports import backlog
 from deadletters.triage.groups.queries import next_steps
 from deadletters.triage.groups.queries.waits import count_waits
 from deadletters.web.overview import SECTIONS
 from queues.db import execute, fetch_all
 from tests.support.factories import create_user
+from tests.support.html import select
 from tests.support.scheduling import scan
 from tests.support.seeding import loading, seed_letters
 from tests.support.urls import get_url
@@ -29,7 +29,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 LIMITS = {
     "deadletters.recovery.policies.activity.MAX_LETTERS": 100,
-    "deadletters.reports.backlog.MAX_GROUPS": 20,
     "deadletters.reports.common_attributes.SCAN_LIMIT": 200,
     "deadletters.reports.overview.RECENT_SAMPLE_SIZE": 100,
     "deadletters.triage.groups.queries.listing.COUNT_CAP": 50,
@@ -42,7 +41,8 @@ TIME_LIMITED_PAGES = {"search", "policy_edit", "policy_delete"}
 COPIES = 3
 MAX_GROWTH = 1.5
 MAX_EXTRA_ROWS = 200
-LOOKUPS_PER_DECISION = 15
+ROWS_PER_GROUP = 15
+"""The overview alone reads the counters of every unfinished group."""
 
 # For a table, these are the rows of sequential scans, and for an index its entries. They include those of functions.
 ROWS_READ = """
@@ -123,14 +123,16 @@ def test_cost_of_pages_does_not_grow_with_letters_or_groups(signed_in, monkeypat
 
     assert [url for url in urls if after[url].queries > before[url].queries] == []
     limits = {url: before[url].rows.total() * MAX_GROWTH + MAX_EXTRA_ROWS for url in urls}
+    for url in (get_url("overview"), reverse("deadletters:overview_section", args=["groups"])):
+        limits[url] += ROWS_PER_GROUP * FailureGroup.objects.count()
     assert {url: after[url].rows - before[url].rows for url in urls if after[url].rows.total() > limits[url]} == {}
 
 
-def test_overview_decides_the_letters_of_few_groups_during_automatic_runs(page):
-    seed_letters(count=500, groups=backlog.MAX_GROUPS)
+@pytest.mark.usefixtures("automatic_default")
+def test_lists_of_groups_decide_no_letter(page):
+    seed_letters(count=400, groups=60)
     start_automatic_runs()
-    settle()
+    execute("DROP FUNCTION deadletters_decide")
 
-    lookups = measure(page, get_url("overview")).rows["wh_dead_letters_pkey"]
-
-    assert 0 < lookups <= LOOKUPS_PER_DECISION * backlog.SAMPLE_SIZE
+    assert select(page.get(get_url("overview")), "#automatic [data-row]")
+    assert select(page.get(get_url("group_list")), ".group-wait")

@@ -478,7 +478,7 @@ def test_mute_does_not_hide_sources_that_join_later_from_the_overview(member):
     assert not get_backlog(now=timezone.now()).needing_person
 
     create_in_group(OUTBOX)
-    assert [row.sources for row in get_backlog(now=timezone.now()).needing_person] == [[OUTBOX]]
+    assert [row.share.sources for row in get_backlog(now=timezone.now()).needing_person] == [[OUTBOX]]
 
 
 def test_hold_is_shown_for_its_sources_and_their_team_can_end_it(member, client):

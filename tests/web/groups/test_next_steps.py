@@ -100,7 +100,7 @@ def test_failed_query_is_not_shown_as_nothing_to_do(page, monkeypatch):
     assert not select(response, ".next-step")
 
 
-def test_group_list_and_its_poll_quote_the_wait_that_needs_a_person(page):
+def test_group_list_and_its_poll_say_that_a_letter_needs_a_person(page):
     RecoveryPolicy.objects.create(name="Billing", source="billing", max_recoveries=3, first_delay_seconds=3_600)
     worker = RemoteWorker()
     worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))
@@ -111,9 +111,7 @@ def test_group_list_and_its_poll_quote_the_wait_that_needs_a_person(page):
     poll = page.get(select(response, "#group-rows")[0]["hx-get"], headers=HTMX)
 
     for content in (response, poll):
-        (wait,) = select(content, ".group-wait")
-        assert wait["data-kind"] == "needs_person"
-        assert CAUGHT_WARNING.text in get_text(wait)
+        assert [each["data-kind"] for each in select(content, ".group-wait")] == ["needs_person"]
 
 
 @pytest.mark.parametrize("action", ["hold", "mute", "resolve"])

@@ -6,47 +6,35 @@ import pytest
 from django.utils import timezone
 
 from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, REDELIVERED
-from deadletters.models import DeadLetter, Occurrence, RunState
+from deadletters.models import DeadLetter, FailureGroup, Occurrence, RunState
 from deadletters.reports import backlog
 from deadletters.triage.groups import refingerprint, rollup
 from tests.db.triage.groups.test_waits import TOMORROW, create_scheduled
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles
-from tests.support.html import get_links, get_text, select, select_one
+from tests.support.html import get_links, get_text, select
 from tests.support.overview import OVERVIEW, count_listed_letters, get_section, get_section_value
 from tests.web.common.test_health import run_scheduled
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 
-@pytest.mark.parametrize(("manual", "counts"), [(1, ["1", "5"]), (3, ["2+", "2+"])])
-def test_manual_letters_are_separated_from_the_scheduled_ones_of_their_group(page, monkeypatch, manual, counts):
-    monkeypatch.setattr(backlog, "SAMPLE_SIZE", 0)
+@pytest.mark.parametrize(("manual", "counts"), [(1, ["1", "5"]), (3, ["3", "3"])])
+def test_manual_letters_are_separated_from_the_scheduled_ones_of_their_group(page, manual, counts):
     payments = create_scheduled(6)[:manual]
     DeadLetter.objects.filter(pk__in=[each.pk for each in payments]).update(cause="terminal", next_recovery_at=None)
 
     response = page.get(OVERVIEW)
 
     assert [get_text(count) for count in select(response, ".backlog-count b")] == counts
-    assert select_one(response, "#needs-person [data-wait]")["data-wait"] == "manual"
-    assert get_links(response, "#needs-person .button") == [payments[-1].get_absolute_url()]
-    assert select_one(response, "#automatic [data-wait=scheduled] time")["datetime"] == TOMORROW.isoformat()
+    assert get_links(response, "#needs-person .button") == [FailureGroup.objects.get().get_absolute_url()]
     assert not select(response, ".backlog button, .all-clear")
 
 
-def test_no_all_clear_is_given_for_groups_that_were_not_checked(page, monkeypatch):
-    create_scheduled()
-    run_scheduled()
-    assert select(get_section(page, "groups"), ".all-clear")
-
-    monkeypatch.setattr(backlog, "MAX_GROUPS", 0)
-    assert not select(get_section(page, "groups"), ".all-clear")
-
-
 @pytest.fixture
-def one_group_at_first(monkeypatch):
+def short_lists(monkeypatch):
     monkeypatch.setattr(backlog, "TOP_GROUPS", 1)
-    monkeypatch.setattr(backlog, "SAMPLE_SIZE", 0)
+    monkeypatch.setattr(backlog, "MAX_GROUPS", 2)
 
 
 def create_scheduled_groups(count):
@@ -65,7 +53,7 @@ def list_needing_person(client):
     return [row.group for row in get_section_value(client, "groups").needing_person]
 
 
-@pytest.mark.usefixtures("one_group_at_first")
+@pytest.mark.usefixtures("short_lists")
 def test_small_old_group_that_needs_a_person_is_found_among_automatic_ones(page):
     create_scheduled_groups(3)
     manual = create_old_manual_group()
@@ -73,7 +61,7 @@ def test_small_old_group_that_needs_a_person_is_found_among_automatic_ones(page)
     assert list_needing_person(page) == [manual]
 
 
-@pytest.mark.usefixtures("one_group_at_first")
+@pytest.mark.usefixtures("short_lists")
 def test_groups_in_a_manual_run_do_not_hide_one_that_needs_a_person(page):
     create_scheduled_groups(3)
     DeadLetter.objects.update(cause="terminal", next_recovery_at=None)
@@ -83,26 +71,16 @@ def test_groups_in_a_manual_run_do_not_hide_one_that_needs_a_person(page):
     assert list_needing_person(page) == [manual]
 
 
-@pytest.mark.usefixtures("one_group_at_first")
-def test_all_clear_needs_a_check_of_every_group_which_is_one_click_away(page):
-    create_scheduled_groups(2)
+@pytest.mark.usefixtures("short_lists")
+def test_all_clear_and_the_number_of_groups_cover_those_that_are_not_shown(page):
+    create_scheduled_groups(3)
     run_scheduled()
-    response = page.get(OVERVIEW)
-    assert not select(response, ".all-clear")
 
-    response = page.get(*get_links(response, "#check-more"))
+    response = get_section(page, "groups")
 
     assert select(response, ".all-clear")
-    assert len(get_row_titles(response)) == 2
-
-
-def test_oldest_group_is_the_one_that_is_not_checked(page, monkeypatch):
-    monkeypatch.setattr(backlog, "MAX_GROUPS", 2)
-    create_scheduled_groups(2)
-    newest = create_group(last_seen_at=timezone.now() + timedelta(seconds=1))
-    DeadLetter.objects.filter(error_line=newest.sample_line).update(cause="terminal", next_recovery_at=None)
-
-    assert list_needing_person(page) == [newest]
+    assert get_text(response, "#automatic h2 .chip") == "3 groups"
+    assert len(get_row_titles(response)) == 1
 
 
 def test_finished_group_is_listed_as_soon_as_a_letter_arrives(page):
@@ -134,7 +112,7 @@ def test_more_recoveries_are_counted_on_request(page, monkeypatch):
 def test_recent_failure_comes_before_a_larger_old_group_which_is_one_click_away(page, monkeypatch):
     monkeypatch.setattr(backlog, "TOP_GROUPS", 1)
     old = create_group(2)
-    DeadLetter.objects.update(dead_lettered_at=timezone.now() - timedelta(days=2))
+    FailureGroup.objects.update(last_seen_at=timezone.now() - timedelta(days=2))
     recent = create_group()
 
     response = page.get(OVERVIEW)

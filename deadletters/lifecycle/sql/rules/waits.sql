@@ -5,27 +5,19 @@
 -- burst would let the planner read the whole group through another index, once for each kind.
 
 -- Returns each kind of unfinished letters in p_groups, with one index lookup for each.
---
--- is_scheduled: the letters are recovering or have a time for their retry. is_held: a person has held them.
--- has_mute: they have a mute of their own, which may have ended.
 CREATE FUNCTION deadletters_list_wait_kinds(p_groups uuid[], p_source text, p_prefix text, p_max_kinds integer)
-RETURNS TABLE (
-    group_id uuid, fingerprint varchar, version smallint, key text, source text, is_scheduled boolean, is_held boolean,
-    has_mute boolean
-) LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
+RETURNS TABLE (group_id uuid, fingerprint varchar, version smallint, key text, source text)
+LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 #variable_conflict use_column
 BEGIN
     RETURN QUERY
     WITH letters AS NOT MATERIALIZED (
-        SELECT error_fingerprint AS fingerprint, error_fingerprint_version AS version, {{wait_key}} AS key, source_table AS source,
-               recovery_status = {{RecoveryStatus.RECOVERING}} OR next_recovery_at IS NOT NULL AS is_scheduled,
-               operator_disposition = {{Disposition.HOLD_INDEFINITELY}} AS is_held,
-               false AS has_mute
+        SELECT error_fingerprint AS fingerprint, error_fingerprint_version AS version, {{wait_key}} AS key, source_table AS source
           FROM wh_dead_letters
          WHERE message_type >= ''
            AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})
     )
-    SELECT f.group_id, f.fingerprint, f.version, k.key, k.source, k.is_scheduled, k.is_held, k.has_mute
+    SELECT f.group_id, f.fingerprint, f.version, k.key, k.source
       FROM deadletters_group_fingerprints f
      CROSS JOIN LATERAL (
            WITH RECURSIVE scan AS (
@@ -44,8 +36,7 @@ END $$;
 
 -- Returns the newest letters and the oldest letter of each kind in p_groups. is_partial: the kind may have more letters.
 CREATE FUNCTION deadletters_sample_waits(
-    p_groups uuid[], p_source text, p_prefix text, p_sample_size integer, p_max_kinds integer, p_max_type_length integer,
-    p_only_unscheduled boolean DEFAULT false
+    p_groups uuid[], p_source text, p_prefix text, p_sample_size integer, p_max_kinds integer, p_max_type_length integer
 ) RETURNS TABLE (
     group_id uuid, source text, dead_letter_id uuid, dead_lettered_at timestamptz, message_type text, is_partial boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
@@ -53,11 +44,7 @@ CREATE FUNCTION deadletters_sample_waits(
 BEGIN
     RETURN QUERY
     WITH kinds AS MATERIALIZED (
-        SELECT *
-          FROM (SELECT *, row_number() OVER (PARTITION BY group_id ORDER BY has_mute, key) AS number
-                  FROM deadletters_list_wait_kinds(p_groups, p_source, p_prefix, p_max_kinds)
-                 WHERE NOT (p_only_unscheduled AND (is_scheduled OR is_held))) k
-         WHERE NOT p_only_unscheduled OR number = 1
+        SELECT * FROM deadletters_list_wait_kinds(p_groups, p_source, p_prefix, p_max_kinds)
     ), share AS (
         SELECT greatest(p_sample_size / greatest(count(*), 1) - 1, 1) AS size FROM kinds
     )

@@ -13,8 +13,7 @@ from deadletters.base.display.sections import load_section
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from deadletters.triage.groups.queries import counts, group_types, sources
 from deadletters.triage.groups.queries.mutes import IsFullyMuted, has_mute
-from deadletters.triage.groups.queries.next_steps import get_main_waits
-from deadletters.triage.groups.queries.waits import GroupWait
+from deadletters.triage.groups.queries.unfinished import Share, count_shares
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 
@@ -52,7 +51,7 @@ class GroupRow:
         is_unread: The group appeared or regressed after the user's previous visit.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
         active_run_id: The group's newest started or scheduled recovery run.
-        wait: What happens next to its letters. Only `add_waits` sets it.
+        share: Its letters that need a person, or else the automatic ones, or the rest. Only `add_shares` sets it.
     """
 
     group: FailureGroup
@@ -69,7 +68,7 @@ class GroupRow:
     is_muted: bool
     failed_again: int
     active_run_id: UUID | None
-    wait: GroupWait | None = None
+    share: Share | None = None
 
     @property
     def open(self) -> int:
@@ -173,8 +172,8 @@ def build_rows(
     return rows
 
 
-def add_waits(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -> Sequence[GroupRow]:
-    """Return the rows with their `wait`, or without it if that takes too long."""
+def add_shares(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -> Sequence[GroupRow]:
+    """Return the rows with their `share`, or without it if that takes too long."""
     group_ids = [row.group.pk for row in rows]
-    waits = load_section("waits", lambda: get_main_waits(group_ids, source=source, now=now)).value or {}
-    return [replace(row, wait=waits.get(row.group.pk)) for row in rows]
+    shares = load_section("shares", lambda: count_shares(group_ids, source=source, now=now)).value or {}
+    return [replace(row, share=shares[row.group.pk][0]) if shares.get(row.group.pk) else row for row in rows]

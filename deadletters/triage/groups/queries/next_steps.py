@@ -40,15 +40,3 @@ def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> lis
         by_reason[wait.decision, wait.kind, wait.sentence, wait.run_id].append(wait)
     steps = [NextStep(alike) for alike in by_reason.values()]
     return sorted(steps, key=lambda step: (not step.newest.needs_person, not step.newest.is_automatic, -step.letters))
-
-
-def get_main_waits(group_ids: Sequence[UUID], *, source: str | None, now: datetime) -> dict[UUID, GroupWait]:
-    """Return a wait of each group with unfinished letters: one that needs a person, or else an automatic one."""
-    by_group = count_waits(group_ids, source=source, now=now, sample_size=0, only_unscheduled=True)
-    remaining = [group_id for group_id, waits in by_group.items() if not any(wait.needs_person for wait in waits)]
-    by_group |= count_waits(remaining, source=source, now=now, sample_size=0)
-    return {
-        group_id: min(waits, key=lambda wait: (not wait.needs_person, not wait.is_automatic))
-        for group_id, waits in by_group.items()
-        if waits
-    }

@@ -1,8 +1,8 @@
-"""Count why the unfinished letters of groups wait, for the overview, the group page and alerts.
+"""Count why the unfinished letters of groups wait, for the group page and alerts.
 
-A group can have a million letters, so not all are examined. An index sorts them into kinds by `WAIT_KEY_SQL`: by type,
-source, status, hold, and whether they have a warning or a time for their retry. The newest and the oldest letters of
-every kind are examined, so that one letter which automation has left is found among any number that it has not.
+A group can have a million letters, so not all are examined. An index sorts them into kinds by `WAIT_KEY_SQL`. The
+newest and the oldest letters of every kind are examined, so that one letter which automation has left is found among
+any number that it has not.
 """
 
 from collections import defaultdict
@@ -26,8 +26,7 @@ MAX_KINDS = 1_000
 
 _SAMPLE_SQL = """
 SELECT * FROM deadletters_sample_waits(
-       %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_kinds)s, %(max_type_length)s,
-       %(only_unscheduled)s)
+       %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_kinds)s, %(max_type_length)s)
 """
 
 
@@ -41,7 +40,6 @@ class GroupWait:
         is_lower_bound: There may be more than `letters`, because not all were examined.
         until: The earliest known end of a wait. In a run, this is its start or its next canary.
         letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
-        policy_id: The policy of that letter. `policy_name` is not masked.
     """
 
     decision: Decision
@@ -55,8 +53,6 @@ class GroupWait:
     letter_id: UUID
     last_failed_at: datetime
     run_id: UUID | None
-    policy_id: int | None
-    policy_name: str | None
 
     @property
     def needs_person(self) -> bool:
@@ -74,7 +70,6 @@ def count_waits(
     prefix: str = "",
     now: datetime | None = None,
     sample_size: int = SAMPLE_SIZE,
-    only_unscheduled: bool = False,
 ) -> dict[UUID, list[GroupWait]]:
     """Return the waits of each group: first those that need a person, and then the largest.
 
@@ -86,8 +81,6 @@ def count_waits(
         prefix: Count only the message types that start with this.
         now: The time at which mutes and delays are checked.
         sample_size: See `SAMPLE_SIZE`. Pass 0 if the numbers of letters do not matter.
-        only_unscheduled: Examine only one kind in each group, which has neither a time for its retry nor a person's
-            hold. Such letters usually need a person.
     """
     by_group: dict[UUID, list[GroupWait]] = {group_id: [] for group_id in group_ids}
     if not by_group:
@@ -99,7 +92,6 @@ def count_waits(
         "sample_size": sample_size,
         "max_kinds": MAX_KINDS,
         "max_type_length": MAX_TYPE_LENGTH,
-        "only_unscheduled": only_unscheduled,
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
     alike = defaultdict(list)
@@ -126,8 +118,6 @@ def count_waits(
                 letter_id=newest.letter_id,
                 last_failed_at=letter.dead_lettered_at,
                 run_id=newest.run_id,
-                policy_id=newest.policy_id,
-                policy_name=newest.policy_name,
             )
         )
     return by_group

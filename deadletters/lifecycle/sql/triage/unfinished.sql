@@ -1,0 +1,128 @@
+-- Count the unfinished letters of groups by who acts next, from the counters and without deciding any letter. Start
+-- reading at deadletters_count_unfinished. These functions take no locks.
+
+-- Returns the started runs that have letters left to send. kind: the DecisionKind of the letters that wait in the run.
+CREATE FUNCTION deadletters_list_started_runs(p_is_enabled boolean)
+RETURNS TABLE (
+    run_id uuid, kind text, is_by_policy boolean, includes_held boolean, group_id uuid, source text, waiting_since timestamptz
+) LANGUAGE sql STABLE AS $$
+    SELECT r.run_id,
+           CASE WHEN r.state = 'paused' AND r.pause_reason = '' THEN 'set_aside'
+                WHEN r.state = 'paused' OR r.kind = 'build_retry' AND NOT p_is_enabled THEN 'needs_person'
+                ELSE 'automatic' END,
+           r.has_gate, r.kind = 'build_retry' OR r.plan @> '{"include_held": true}',
+           r.group_id, r.sources[1], r.waiting_since
+      FROM deadletters_recovery_runs r
+     WHERE r.state IN ('preparing', 'ready', 'running', 'paused') AND r.starts_at IS NOT NULL AND r.stop_reason = ''
+$$;
+
+-- Counts the letters that wait in runs other than the policies', by the columns of the counters. Such a run can have any
+-- part of any group, and skips a letter that has changed. Beyond the limits, letters count as if they were in no run.
+CREATE FUNCTION deadletters_count_run_letters(p_fingerprints varchar[], p_is_enabled boolean)
+RETURNS TABLE (
+    fingerprint varchar, version smallint, source_table text, recovery_status integer, operator_disposition integer,
+    is_scheduled boolean, n bigint, run_id uuid, run_kind text
+) LANGUAGE sql STABLE{{by_key}} AS $$
+    WITH items AS (
+        SELECT i.dead_letter_id, i.cycle, i.row_version, r.run_id, r.kind, r.includes_held
+          FROM deadletters_list_started_runs(p_is_enabled) r
+         CROSS JOIN LATERAL (
+               SELECT * FROM deadletters_recovery_items i
+                WHERE i.run_id = r.run_id AND (i.state = 'waiting' OR i.state = 'skipped' AND i.reason = 'duplicate')
+                LIMIT 20000) i
+         WHERE NOT r.is_by_policy AND (i.fingerprint IN (SELECT unnest(p_fingerprints))) IS NOT FALSE
+         LIMIT 50000
+    ), letters AS (
+        SELECT DISTINCT ON (i.dead_letter_id) l.error_fingerprint, l.error_fingerprint_version, l.source_table,
+               l.recovery_status, l.operator_disposition, l.next_recovery_at, i.run_id, i.kind
+          FROM items i
+         CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id LIMIT 1) l
+         WHERE (l.cycle, l.row_version) = (i.cycle, i.row_version)
+           AND (l.recovery_status = {{RecoveryStatus.PENDING}} OR l.recovery_status = {{RecoveryStatus.HELD}} AND i.includes_held)
+         ORDER BY i.dead_letter_id, i.kind <> 'automatic'
+    )
+    SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition,
+           next_recovery_at IS NOT NULL, count(*), run_id, kind
+      FROM letters GROUP BY 1, 2, 3, 4, 5, 6, 8, 9
+$$;
+
+-- Returns the groups that need a person although automation has their letters. source: '' for all of their sources.
+--
+-- An alert has said so or, if no rule watches the whole source, the policies have had no success for the default time.
+CREATE FUNCTION deadletters_list_overdue_groups(p_now timestamptz) RETURNS TABLE (group_id uuid, source text)
+LANGUAGE sql STABLE AS $$
+    WITH rules AS (SELECT * FROM deadletters_alert_rules WHERE kind = 'incident' AND is_enabled)
+    SELECT unnest(i.called_groups), r.source FROM deadletters_incidents i JOIN rules r ON r.id = i.rule_id
+    UNION
+    SELECT unnest(s.called_groups), s.source FROM deadletters_stalls s JOIN rules r ON r.id = s.rule_id
+    UNION
+    SELECT run.group_id, run.source FROM deadletters_list_started_runs(true) run
+     WHERE run.is_by_policy AND run.waiting_since <= p_now - {{default_outage_minutes}} * interval '1 minute'
+       AND NOT EXISTS (SELECT FROM rules r WHERE r.source IN ('', run.source) AND r.message_type = '' AND r.scope <> 'new')
+$$;
+
+-- Counts the open, held and recovering letters of p_groups by their DecisionKind. See triage/groups/queries/unfinished.py.
+--
+-- p_groups: NULL for all. p_source: the only source to count, or ''. p_is_enabled: the recovery schedule is enabled.
+-- It uses hash joins, because nested loops would be quadratic while the statistics are from before a burst.
+CREATE FUNCTION deadletters_count_unfinished(p_groups uuid[], p_source text, p_now timestamptz, p_is_enabled boolean)
+RETURNS TABLE (
+    group_id uuid, kind text, last_seen_at timestamptz, letters bigint, open_letters bigint, sources text[],
+    is_overdue boolean, run_id uuid
+) LANGUAGE plpgsql STABLE SET plan_cache_mode = force_custom_plan SET jit = off
+  SET enable_nestloop = off SET enable_mergejoin = off AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    WITH groups AS MATERIALIZED (
+        SELECT f.fingerprint, f.version, g.group_id, g.last_seen_at, g.muted_until, g.muted_sources,
+               -- Once a hold has been copied to the letters, the counters tell which of them have been released.
+               g.held_sources, g.held_at IS NOT NULL AND g.group_id IN (
+                   SELECT j.group_id FROM deadletters_policy_update_jobs j) AS has_new_hold
+          FROM deadletters_failure_groups g JOIN deadletters_group_fingerprints f USING (group_id)
+         WHERE CASE WHEN p_groups IS NOT NULL THEN g.group_id = ANY (p_groups) AND f.group_id = ANY (p_groups)
+                    ELSE NOT g.is_finished OR f.fingerprint IN (SELECT d.fingerprint FROM deadletters_group_deltas d) END
+    ), in_runs AS (
+        SELECT * FROM deadletters_count_run_letters(ARRAY(SELECT fingerprint FROM groups), p_is_enabled)
+         WHERE EXISTS (SELECT FROM deadletters_list_started_runs(p_is_enabled) r WHERE NOT r.is_by_policy)
+    ), counters AS (
+        SELECT *, NULL::uuid AS run_id, NULL AS run_kind FROM deadletters_group_counters
+         WHERE (p_groups IS NULL OR fingerprint = ANY (ARRAY(SELECT fingerprint FROM groups)))
+           AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})
+        UNION ALL  -- The letters in runs move from their counters to rows of their own.
+        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, -n, NULL, NULL FROM in_runs
+        UNION ALL
+        SELECT * FROM in_runs
+    ), by_source AS (
+        SELECT g.group_id, g.last_seen_at, c.source_table,
+               coalesce(c.run_id, CASE WHEN c.is_scheduled THEN gate.run_id END) AS run_id,
+               deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[c.source_table], p_now) AS is_muted,
+               CASE WHEN c.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'automatic'
+                    WHEN c.run_kind IS NOT NULL THEN c.run_kind
+                    WHEN c.operator_disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'set_aside'
+                    WHEN g.has_new_hold AND (c.source_table = ANY (g.held_sources)) IS NOT FALSE THEN 'set_aside'
+                    WHEN c.recovery_status = {{RecoveryStatus.HELD}} OR NOT c.is_scheduled THEN 'needs_person'
+                    WHEN c.operator_disposition = {{Disposition.RETRY_NOW}} THEN 'automatic'
+                    WHEN gate.kind <> 'automatic' THEN gate.kind
+                    WHEN p_is_enabled THEN 'automatic'
+                    ELSE 'needs_person' END AS kind,
+               sum(c.n) AS letters, sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}) AS open_letters
+          FROM counters c JOIN groups g USING (fingerprint, version)
+          LEFT JOIN (SELECT DISTINCT ON (r.group_id, r.source) * FROM deadletters_list_started_runs(p_is_enabled) r
+                      WHERE r.is_by_policy) gate ON (gate.group_id, gate.source) = (g.group_id, c.source_table)
+         WHERE p_source IN ('', c.source_table)
+         GROUP BY 1, 2, 3, 4, 5, 6 HAVING sum(c.n) > 0
+    ), overdue AS (
+        SELECT o.group_id, array_agg(o.source) AS sources FROM deadletters_list_overdue_groups(p_now) o GROUP BY 1
+    )
+    SELECT s.group_id,
+           CASE WHEN o.group_id IS NOT NULL THEN 'needs_person'
+                WHEN s.is_muted AND s.kind = 'needs_person' THEN 'set_aside'
+                ELSE s.kind END,
+           s.last_seen_at, sum(s.letters)::bigint, coalesce(sum(s.open_letters), 0)::bigint, array_agg(s.source_table),
+           bool_or(o.group_id IS NOT NULL), max(s.run_id::text)::uuid
+      FROM by_source s
+      LEFT JOIN overdue o
+        ON o.group_id = s.group_id AND o.sources && ARRAY['', s.source_table] AND s.kind = 'automatic' AND NOT s.is_muted
+     GROUP BY 1, 2, 3;
+END $$;
