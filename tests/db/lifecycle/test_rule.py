@@ -6,7 +6,7 @@ for a longer search.
 
 import os
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -52,6 +52,7 @@ from deadletters.recovery import services as run_services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.triage.groups import refingerprint
+from deadletters.triage.groups.queries.unfinished import count_shares
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services
@@ -410,6 +411,30 @@ class Operations(RuleBasedStateMachine):
                 assert decision in reasons
             else:  # A reopened letter stays open, even without sends left.
                 assert decision not in HOLDS or (decision is Decision.EXHAUSTED and letter.decided_at)
+
+    @invariant()
+    def stored_counts_match_the_letters(self):
+        stored = """
+            SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, sum(n)
+              FROM deadletters_group_counters GROUP BY 1, 2, 3, 4, 5, 6 HAVING sum(n) <> 0
+        """
+        actual = """
+            SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition,
+                   next_recovery_at IS NOT NULL AS is_scheduled, count(*)
+              FROM wh_dead_letters GROUP BY 1, 2, 3, 4, 5, 6
+        """
+        assert set(fetch_all(stored)) == set(fetch_all(actual))
+
+    @invariant()
+    def counts_agree_with_the_decisions_on_who_acts_next(self):
+        now = timezone.now()
+        for key in GroupFingerprint.objects.all():
+            letters = DeadLetter.objects.filter(error_fingerprint=key.fingerprint, recovery_status__in=UNRESOLVED)
+            decisions = decide(list(letters.values_list("pk", flat=True)), now=now).values()
+            shares = count_shares([key.group_id], source=None, now=now)[key.group_id]
+            if not any(share.is_overdue for share in shares):
+                counted = {share.kind: share.letters for share in shares}
+                assert counted == Counter(each.kind for each in decisions), decisions
 
     @invariant()
     def no_letter_exceeds_its_limit(self):
