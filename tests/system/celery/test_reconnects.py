@@ -38,6 +38,9 @@ def test_oldest_celery_keeps_a_failure_a_success_and_a_receipt(deploy):
 
     reconnect(project)
     project.release()
+    # Celery can discard a result that is on its way when the shutdown begins.
+    letter = project.wait_for_letter(failing)
+    project.wait_for_letter(recovered, recovery_status=RecoveryStatus.RECOVERED)
     project.wait_for("finished", project.send("succeed"))
     project.deployment.stop_worker()
 
@@ -45,7 +48,6 @@ def test_oldest_celery_keeps_a_failure_a_success_and_a_receipt(deploy):
         recovered: RecoveryStatus.RECOVERED,
         failing: RecoveryStatus.PENDING,
     }
-    letter = project.wait_for_letter(failing)
     assert ("ValueError" in letter.error_text, letter.warnings) == (True, None)
 
 
