@@ -25,7 +25,7 @@ def test_pages_with_a_closed_gate_are_accessible(open_page, lead, handlers):
 
     for shown, selector in [
         (RecoveryRun.objects.get(), ".canary-facts"),
-        (FailureGroup.objects.get(), "[data-wait=due]"),
+        (FailureGroup.objects.get(), "[data-wait=scheduled]"),
         (DeadLetter.objects.filter(recovery_attempts=0).first(), "[data-policy]"),
     ]:
         page.goto(urljoin(page.url, shown.get_absolute_url()))

@@ -135,7 +135,7 @@ def test_giving_up_and_reopening_does_not_end_a_hold_that_nothing_else_covers(he
 def test_letter_does_not_wait_for_a_run_that_will_skip_it(held, operator):
     run_services.pause(user=operator, run_id=start_run(operator, Letters(ids=[held.pk])))
 
-    assert get_wait(held, now=timezone.now()).decision == held.hold_reason
+    assert get_wait(held, now=timezone.now()).decision == HOLD_DECISIONS[held.hold_reason]
 
 
 @pytest.mark.usefixtures("automatic_default")

@@ -157,7 +157,6 @@ def test_triage_sets_and_clears_fields():
         (["ID"], "--owner"),
         (["--group=ID", "--mute-until=soon"], "--mute-until"),
         (["ID", "--mute-until=2099-01-01T12:00"], "mute its group"),
-        (["--group=ID", "--mute-until-build=2.0"], "until a time"),
         (["ID", "--ticket=x"], "Ticket"),
         (["--group=ID", "--decision=retry"], "--decision"),
         (["--group=ID", "--decision=give_up"], "none or hold"),
@@ -421,3 +420,7 @@ def test_purge_prompts_on_a_terminal(monkeypatch, reply, remaining):
 
     assert "1 dead letter? [y/N]" in result.err
     assert DeadLetter.objects.count() == remaining
+
+
+def test_mute_until_a_build_names_its_alternative():
+    assert "until a time" in run("triage", "--mute-until-build=2.0").err

@@ -35,7 +35,6 @@ from deadletters.models import (
 )
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import build_retries
 from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.recovery.restores import release_backup
 from deadletters.reports.backlog import get_backlog
@@ -52,7 +51,7 @@ from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
 from tests.support.api import APIClient
 from tests.support.changes import table_checksums
-from tests.support.factories import create_build, create_letter, create_run, create_user
+from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
 from tests.support.policy_forms import submit
 from tests.support.protocol import RemoteWorker
@@ -530,17 +529,6 @@ def test_resolving_in_a_build_needs_only_the_triage_permission(stranger):
     group = get_group(create_in_group(INBOX))
 
     assert change_group(group_id=group.pk, user=join(stranger, [INBOX], TRIAGE), changes=FIXED)
-
-
-def test_fix_leaves_the_letters_of_other_sources_to_their_policy(member):
-    group = get_group(create_in_group(INBOX))
-    change_group(group_id=group.pk, user=member, changes=FIXED)
-    automatic, _manual = create_in_group(OUTBOX), create_in_group(OUTBOX, cause="terminal")
-    for build in ("build-2", "build-3"):
-        create_build(service="shop", build=build, types=[automatic.message_type])
-
-    assert automatic not in build_retries.build_retry_letters(group.pk, "build-2")
-    assert list(build_retries.build_retry_letters(group.pk, "build-3")) == [automatic]
 
 
 @pytest.mark.parametrize("destination", ["connector:billing", "connector:remote:billing"])

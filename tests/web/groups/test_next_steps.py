@@ -75,7 +75,7 @@ def test_hold_of_the_group_can_be_ended_from_its_step(page):
     group = create_group()
     submit_action(page, group, "hold")
     response = open_group(page)
-    (button,) = select(response, "[data-wait=group_held] button")
+    (button,) = select(response, "[data-wait=held] button")
 
     page.post(get_url("group_triage", group), get_form_data(response, f"#{button['form']}"))
 

@@ -218,7 +218,7 @@ def test_held_group_prevents_the_next_retry(page):
     rollup.roll_up()
     FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=NOON)
 
-    assert select(open_letter(page, letter), "[data-wait=group_held]")
+    assert select(open_letter(page, letter), "[data-wait=held]")
 
 
 def test_letter_waiting_in_a_run_links_to_it(page):

@@ -154,14 +154,14 @@ def test_letter_shows_its_sends_and_its_next_time(page, run):
 def test_letter_at_a_closed_gate_leads_to_its_run(page, run):
     letter = DeadLetter.objects.filter(recovery_attempts=0).first()
 
-    assert run.get_absolute_url() in get_links(page.get(letter.get_absolute_url()), "[data-wait=due] a")
+    assert run.get_absolute_url() in get_links(page.get(letter.get_absolute_url()), "[data-wait=scheduled] a")
     wait = APIClient("Viewers").get(f"letters/{letter.pk}/").json()["wait"]
     assert wait["run_id"] == str(run.pk)
     assert wait["sends_left"] == 10
 
 
 def test_group_shows_when_the_next_letter_is_tried(page, run):
-    (step,) = select(get_header(page), "[data-wait=due]")
+    (step,) = select(get_header(page), "[data-wait=scheduled]")
 
     assert step.time["datetime"] == run.next_canary_at.isoformat()
     assert run.get_absolute_url() in get_links(step)
