@@ -114,7 +114,8 @@ BEGIN
     sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
     is_out_of_time := p_letter.due_since IS NOT NULL AND p_gate.is_paused IS NOT TRUE
         AND greatest(due_at, p_now) >= greatest(p_letter.due_since, p_gate.interrupted_at) + {{max_wait}};
-    is_unscheduled := p_letter.next_recovery_at IS NULL AND NOT (p_reschedule OR p_is_saving OR p_letter.is_policy_pending);
+    is_unscheduled := p_letter.next_recovery_at IS NULL
+        AND NOT (p_reschedule OR p_is_saving OR p_letter.is_simulated OR p_letter.is_policy_pending);
 END $$;
 
 -- Step 3: the decision, which is the first of the next five answers that is not NULL. This one is for a letter that is

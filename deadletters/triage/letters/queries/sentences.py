@@ -118,6 +118,8 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
             "The run has paused itself because another failure might not come back as a letter, so check the "
             "consumer, then resume or stop the run."
         )
+    if wait.decision is Decision.MANUAL and wait.max_recoveries:
+        return gettext("The policy has set no time, so recover manually, or hold and release to start the policy.")
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
         return str(_MANUAL_SENTENCES.get(wait.deploy_retry, Decision.MANUAL.general_sentence))
     sentence = _describe_policy(wait) or str(wait.decision.general_sentence)
