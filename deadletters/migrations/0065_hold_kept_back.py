@@ -82,15 +82,15 @@ UPDATE deadletters_kept_back k SET would_be_sent = true
  WHERE l.dead_letter_id = k.dead_letter_id AND l.operator_disposition = 0
    AND (l.recovery_status <> 2 OR l.hold_reason IN ('exhausted', 'needs_build'))
    AND (l.origin IS NULL OR l.destination IS NOT NULL)
-   AND CASE WHEN sent.by_schedule AND p.is_uncertain IS NOT TRUE THEN k.from_schedule
-            ELSE sent.by_deploy OR p.is_uncertain END
+   AND CASE WHEN k.from_schedule THEN sent.by_schedule OR sent.by_deploy OR p.is_uncertain
+            ELSE l.recovery_status <> 1 AND l.next_recovery_at IS NULL AND (sent.by_deploy OR p.is_uncertain) END
    AND NOT EXISTS (
        SELECT FROM jsonb_to_recordset(l.warnings) AS w(code text, has_receipts boolean)
         WHERE (w.code IN ('in_flight', 'may_be_running', 'route') OR w.code = 'may_not_return' AND w.has_receipts
                OR w.code = 'may_have_run' AND (p.mode = 'repeat' OR p.is_uncertain)) IS NOT TRUE)
 """
 
-# A recovering letter gets its hold if the recovery is withdrawn. The new version takes a letter out of any run.
+# A recovering letter gets its hold unless the recovery succeeds. The new row version takes a letter out of any run.
 HOLD = """
 UPDATE wh_dead_letters l
    SET recovery_status = CASE l.recovery_status WHEN 1 THEN 1 ELSE 2 END,

@@ -8,6 +8,7 @@ from django.db import connection
 
 from deadletters.models import DeadLetter, Disposition, HoldReason, RecoveryStatus, RunState
 from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.letters.services import recover
 from queues import handles, send
 from queues.db import execute
 from tests.db.alerts.conftest import timeline as timeline
@@ -155,3 +156,22 @@ def test_held_letter_of_a_muted_group_is_announced_when_the_mute_ends(timeline, 
     timeline.run(30, step=10)
 
     assert timeline.get_pages() == [(20, "trigger")]
+
+
+def test_letter_is_held_if_the_recovery_that_was_under_way_fails(timeline, refused, operator):
+    recover(dead_letter_id=refused.pk, user=operator)
+
+    migrate(f"{GROUPS} {RESOLUTION}")
+    timeline.run(30, step=10)
+
+    assert is_held_by_upgrade()
+    assert DeadLetter.objects.get().recoveries_total == 1
+
+
+def test_letter_that_was_scheduled_after_its_fix_was_deployed_is_not_held():
+    create_letter(next_recovery_at=NOON)
+    create_build(service="shop", build="2.0")
+
+    migrate(f"{GROUPS} {RESOLUTION}")
+
+    assert not is_held_by_upgrade()

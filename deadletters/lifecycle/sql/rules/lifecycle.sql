@@ -35,9 +35,10 @@ CREATE TRIGGER deadletters_item_transitions AFTER UPDATE OF state ON deadletters
 -- Returns a letter's hold_reason once p_new, which can be NULL, applies too.
 --
 -- A recovering letter keeps its earlier reason only to return to it if the recovery is withdrawn, so an outcome ends
--- that hold. The hold of a restore stays, because no outcome tells what happened after the backup.
+-- that hold. The hold of a restore stays, because no outcome tells what happened after the backup. So does
+-- that of an upgrade, because a policy would otherwise send the letter.
 CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old <> 'restored' THEN p_new
+    SELECT CASE WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old NOT IN ('restored', 'upgraded') THEN p_new
                 WHEN array_position({{hold_reasons}}, p_old) < array_position({{hold_reasons}}, p_new) THEN p_old
                 ELSE coalesce(p_new, p_old) END
 $$;
