@@ -28,7 +28,7 @@ MAX_DELAY = timedelta(hours=2)
 CANARY_INTERVAL = timedelta(minutes=1)
 """The time between two automatic sends in a group that keeps failing."""
 MAX_WAIT = timedelta(days=1)
-"""How long automation waits for an error to clear, or for a deploy, before a letter needs a person."""
+"""How long automation waits for an error to clear before a letter needs a person."""
 ORDINARY_CAUSES = (Cause.ATTEMPTS_EXHAUSTED, Cause.IMPORTED)
 """The causes that an automatic policy covers if it names none. The others would fail again, or crash a worker."""
 

@@ -22,7 +22,8 @@ _AUTOMATIC, _PERSON, _SET_ASIDE, _CLOSED = DecisionKind
 class Decision(StrEnum):
     """Why a letter waits.
 
-    `kind` is the usual kind. `deadletters_decide` returns the actual one: a mute sets a letter aside.
+    `kind` is the usual kind. `deadletters_decide` returns the actual one. For example, a letter that would need a
+    person is set aside while its group is muted.
 
     `general_sentence` is about no particular letter. For letters, use `triage.letters.queries.sentences`, which also
     names the policy or the build, and quotes the warning or the refusal.

@@ -62,8 +62,8 @@ HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PEN
 """The letters that wait for `groups.refingerprint.parse_errors`."""
 
 
-class FailureKind(NamedTuple):
-    """The *facts* of a letter: the columns by which its policy is chosen. `policies.sql` gets them as one value."""
+class LetterFacts(NamedTuple):
+    """The columns of a letter by which its policy is chosen. `policies.sql` gets them as one value."""
 
     source_table: str
     message_type: str
@@ -96,7 +96,7 @@ class HoldReason(models.TextChoices):
 
 
 _DECISION_FACTS = (
-    *FailureKind._fields,
+    *LetterFacts._fields,
     "recovery_status",
     "operator_disposition",
     "hold_reason",

@@ -17,7 +17,7 @@ from deadletters.contents.errors.fingerprints import Fingerprint, compute_finger
 from deadletters.lifecycle.policies.decisions import choose_policies, decide
 from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, RecoveryPolicy, TaskCount
-from deadletters.models.letters import FailureKind
+from deadletters.models.letters import LetterFacts
 from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.queues.queries import pauses
 from deadletters.triage.queues.queries.detail import MessageDetail, get_message
@@ -108,7 +108,7 @@ class Messages:
             return True
         if not self.oldest:  # It may have been the only one. The next check tells.
             return True
-        kind = FailureKind(
+        kind = LetterFacts(
             source_table=self.source,
             message_type=self.oldest.message_type,
             cause=Cause.WORKER_LOST if self.failure_reason == FailureReason.LEASE_EXPIRED else Cause.ATTEMPTS_EXHAUSTED,

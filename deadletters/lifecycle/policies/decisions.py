@@ -11,7 +11,7 @@ from django.forms.models import model_to_dict
 from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy
-from deadletters.models.letters import FailureKind
+from deadletters.models.letters import LetterFacts
 from deadletters.models.recovery import DeployRetry
 from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
@@ -68,7 +68,7 @@ class LetterDecision(NamedTuple):
         return self.decision in _AT_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
 
 
-def choose_policies(kinds: Sequence[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
+def choose_policies(kinds: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
     """Return the ID of each failure's policy, or None. The policies need IDs and positions, but need not be saved."""
     sql = """
         SELECT p.policy_id

@@ -22,7 +22,7 @@ from deadletters.lifecycle import rules
 from deadletters.models import DeadLetter, Decision, Disposition, HoldReason, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE, DEFAULT_OUTAGE_MINUTES
-from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, FailureKind
+from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, LetterFacts
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -93,8 +93,8 @@ CONSTANTS = {
     **QUEUE_CONSTANTS,
     **name_constants(RecoveryStatus, Disposition),
     "wait_key": WAIT_KEY_SQL,
-    "facts": ", ".join(f"'{name}', p_letter.{name}" for name in FailureKind._fields),
-    "fact_columns": ", ".join(map(_define_column, FailureKind._fields)),
+    "facts": ", ".join(f"'{name}', p_letter.{name}" for name in LetterFacts._fields),
+    "fact_columns": ", ".join(map(_define_column, LetterFacts._fields)),
     "default_outage_minutes": str(DEFAULT_OUTAGE_MINUTES),
     "erased": ERASED,
     "alert_type": _render_values([ALERT_MESSAGE_TYPE]),

@@ -12,7 +12,7 @@ from django.db.models.functions import Left
 from deadletters.contents.payloads.page_errors import hide_in_letter_error
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.models import DeadLetter, Generation, SourceWorker, TaskCount
-from deadletters.models.letters import TYPE_PREFIX, FailureKind
+from deadletters.models.letters import TYPE_PREFIX, LetterFacts
 from deadletters.models.recovery import EXPIRED_CAUSE
 from deadletters.triage.groups.refingerprint import parse_errors
 from queues.core.outcomes import FailureReason
@@ -41,11 +41,11 @@ def _matches_type(column: str, pattern: str) -> Func:
     return Func(F(column), Value(pattern), function="deadletters_matches_type", output_field=BooleanField())
 
 
-def list_failures(letters: QuerySet[DeadLetter]) -> dict[FailureKind, int]:
+def list_failures(letters: QuerySet[DeadLetter]) -> dict[LetterFacts, int]:
     """Return the kinds of failure among the first letters, each with the most attempts that a letter has had."""
-    attempts: dict[FailureKind, int] = {}
-    for *values, count in letters.values_list(*FailureKind._fields, "attempts_when_dlq")[:SAMPLE_SIZE]:
-        kind = FailureKind(*values)
+    attempts: dict[LetterFacts, int] = {}
+    for *values, count in letters.values_list(*LetterFacts._fields, "attempts_when_dlq")[:SAMPLE_SIZE]:
+        kind = LetterFacts(*values)
         attempts[kind] = max(count, attempts.get(kind, 0))
     return {
         kind: count

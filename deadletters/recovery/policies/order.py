@@ -8,7 +8,7 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.lifecycle.policies.decisions import choose_policies
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.models import PolicyMode, RecoveryPolicy
-from deadletters.models.letters import FailureKind
+from deadletters.models.letters import LetterFacts
 from deadletters.models.recovery import EXPIRED_CAUSE, POLICY_CAUSES
 from queues.core.outcomes import Cause
 from queues.core.sources import SOURCES
@@ -57,14 +57,14 @@ def _share_type(first: str, second: str) -> bool:
     return long_start.startswith(short_start) and long_end.endswith(short_end)
 
 
-def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[FailureKind]:
+def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[LetterFacts]:
     """Return failures that have only the policy's values. Whatever matches them matches all that the policy does."""
     causes = _list_matched_causes(policy, source)
     error = {"error_class": policy.error_class, "error_code": policy.error_code}
-    kinds = [FailureKind(source, message_type, cause, policy.failure_reason, **error) for cause in causes]
+    kinds = [LetterFacts(source, message_type, cause, policy.failure_reason, **error) for cause in causes]
     if policy.mode == PolicyMode.REPEAT and Cause.IMPORTED in causes:
         death = SourceReason.WORKER_DIED
-        kinds.append(FailureKind(source, message_type, Cause.IMPORTED, death.failure_reason, death))
+        kinds.append(LetterFacts(source, message_type, Cause.IMPORTED, death.failure_reason, death))
     return kinds
 
 

@@ -26,7 +26,7 @@ from deadletters.lifecycle.policies.simulate import (
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import Decision, PolicyMode, RecoveryPolicy
-from deadletters.models.letters import FailureKind
+from deadletters.models.letters import LetterFacts
 from deadletters.models.recovery import EXPIRED_CAUSE, DeployRetry
 from deadletters.recovery.policies import known, order
 from deadletters.recovery.progress import format_duration
@@ -202,11 +202,11 @@ class Preview:
         kinds = [kind for name, source in tasks for kind in order.imagine_failures(self.policy, source, name)]
         return sorted({kind.message_type for kind in self._select(kinds, self.policies)})
 
-    def _select(self, kinds: Sequence[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[FailureKind]:
+    def _select(self, kinds: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]) -> list[LetterFacts]:
         """Return the failures for which this policy is the first match."""
         return [kind for kind, pk in zip(kinds, choose_policies(kinds, policies), strict=True) if pk == self.policy.pk]
 
-    def _list_matches(self) -> dict[FailureKind, int]:
+    def _list_matches(self) -> dict[LetterFacts, int]:
         """Return the failures that have been seen and that the policy would match if it were first."""
         policy = self.policy
         values = {"error_class": policy.error_class, "error_code": policy.error_code, "known_cause": policy.cause}

@@ -1,6 +1,7 @@
 """Steps shared by merging, unmerging and refingerprinting, which all move letters between groups.
 
-Moving a letter never ends a hold or mute on it. Callers work in one transaction and take locks in this order:
+Moving a letter never ends its hold or the mute of its error. Callers work in one transaction and take locks in this
+order:
 `lock_grouping`, groups, legal holds, letters.
 """
 

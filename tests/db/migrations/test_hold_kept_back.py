@@ -147,7 +147,7 @@ def test_held_letter_is_announced_once(timeline, refused, changes):
 
     assert timeline.get_pages() == [(0, "trigger")]
     ((_minute, notification),) = timeline.sent["default"]
-    assert "upgrade" in notification.body
+    assert "upgrade" in notification.title
     assert DeadLetter.objects.get().recoveries_total == 0
 
 
@@ -169,9 +169,9 @@ def test_letter_is_held_if_the_recovery_that_was_under_way_fails(timeline, refus
 
 
 def test_letter_that_was_scheduled_after_its_fix_was_deployed_is_not_held():
-    create_letter(next_recovery_at=NOON)
+    create_letter()
     create_build(service="shop", build="2.0")
 
-    migrate(f"{GROUPS} {RESOLUTION}")
+    migrate(f"{LETTERS} next_recovery_at = now()", f"{GROUPS} {RESOLUTION}")
 
     assert not is_held_by_upgrade()

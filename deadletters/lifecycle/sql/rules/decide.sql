@@ -127,7 +127,8 @@ BEGIN
         WHEN {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up' END;
 END $$;
 
--- Has a person or a deploy put the letter into a run? Only the latter keeps to the schedule's switch and to order.
+-- Has a person or a deploy put the letter into a run? A deploy's run also waits while the recovery schedule is disabled,
+-- and for the earlier letters of a stream.
 CREATE FUNCTION deadletters_decide_by_run(p_letter record, p_run record, p_is_enabled boolean) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -201,7 +202,7 @@ DECLARE
         WHEN p_run.run_id IS NOT NULL THEN greatest(CASE WHEN p_schedule.sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
         WHEN p_decision = 'in_flight' AND p_schedule.sends_left > 0 AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
-        -- The gate sends the letter, so only the end of its day is left to check.
+        -- The gate sends the letter, so the scheduler only has to hold it after MAX_WAIT.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_is_at_gate(p_decision, p_schedule.is_due)
             THEN coalesce(p_letter.due_since + {{max_wait}}, v_due_at)
         WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at END;
@@ -220,7 +221,7 @@ BEGIN
              WHERE (later.restriction IN ('in_flight', 'has_warnings', 'linked_task')) IS NOT TRUE);
 END $$;
 
--- Step 5, for a reader: returns who ends the wait, when, and under which policy.
+-- Step 5a, when reading: returns who ends the wait, when, and under which policy.
 CREATE FUNCTION deadletters_explain(
     p_letter record, p_run record, p_gate record, p_schedule record, p_decision text, p_is_scheduled boolean, p_now timestamptz
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
@@ -254,7 +255,7 @@ BEGIN
         'due_since', p_letter.due_since);
 END $$;
 
--- Step 5, for a writer: returns the values that a letter should have, or NULL if it has them.
+-- Step 5b, when saving: returns the values that a letter should have, or NULL if it has them.
 CREATE FUNCTION deadletters_get_changes(p_letter record, p_schedule record, p_decision text, p_next_check timestamptz)
 RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -271,7 +272,7 @@ DECLARE
         WHEN p_decision = 'given_up' THEN {{RecoveryStatus.PERMANENTLY_FAILED}}
         WHEN p_letter.restriction = 'held' OR p_letter.hold_reason IS NOT NULL OR v_is_exhausted THEN {{RecoveryStatus.HELD}}
         ELSE {{RecoveryStatus.PENDING}} END;
-    -- The day starts again once a person has stopped automation.
+    -- MAX_WAIT starts again once a person has stopped automation.
     v_due_since timestamptz := CASE WHEN p_decision IN ('manual', 'held', 'given_up', 'linked_task', 'has_warnings') THEN NULL
                                     ELSE p_letter.due_since END;
 BEGIN

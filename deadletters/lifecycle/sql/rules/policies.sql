@@ -35,7 +35,7 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                 ELSE 'attempts_exhausted' END
 $$;
 
--- Returns the columns of a letter by which its policy is chosen, as FailureKind (models/letters.py) has them.
+-- Returns the columns of a letter by which its policy is chosen, as LetterFacts (models/letters.py) has them.
 -- error_class and error_code are '' if the error has none, and null if it has not been parsed.
 --
 -- Call it in the query that reads the table. From a subquery, PostgreSQL would copy the row with its payload.
