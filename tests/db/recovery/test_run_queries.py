@@ -125,7 +125,11 @@ def test_reasons_are_counted():
 
     assert runs.count_reasons(run.pk) == [
         ("skipped", ItemReason.CHANGED.label, 2),
-        ("skipped", "a person has placed a hold, so nothing is recovered automatically until it is released", 1),
+        (
+            "skipped",
+            "a person has held the letter or its group, so nothing is recovered automatically until it is released",
+            1,
+        ),
     ]
 
 

@@ -144,7 +144,7 @@ def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
 
 
 def test_build_retry_needs_a_policy_for_a_linked_task(worker):
-    allow("mail.send", mode="manual", retries_after_deploy=True)
+    RecoveryPolicy.objects.update(retries_after_deploy=True)
     worker.fail(**task(errbacks=[REFUND]))
     worker.beat(build="2")
     assert builds.check() == 0

@@ -135,7 +135,7 @@ def test_only_the_latest_recovery_ends_a_hold_and_its_due_time_is_bounded(worker
 
     assert worker.send(retry(tokens[0], DUE_AT), retry(tokens[1], DUE_AT) | {"due_at": "soon"}) == ["stored", "refused"]
     RemoteWorker("shipping").send(retry(tokens[1], DUE_AT))
-    assert describe(letter) == ("no_outcome", None, "")
+    assert describe(letter) == ("inspect", None, "")
     worker.send(retry(tokens[1], DUE_AT + timedelta(days=100_000)))
     assert time_out(timezone.now() + MAX_RETRY_DELAY + HOUR) == 1
 

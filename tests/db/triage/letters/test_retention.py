@@ -263,7 +263,8 @@ def test_archive_of_every_version_is_restored(version, lead, sql):
 def test_renaming_or_removing_a_column_needs_a_new_archive_version(model):
     """Otherwise the values of a renamed column would be lost. Convert older lines, and add a sample archive."""
     line = json.loads(gzip.decompress((ARCHIVES / f"version-{retention.ARCHIVE_VERSION}.jsonl.gz").read_bytes()))
-    dropped = {"repeat_count"}  # No column has replaced it, so a restore can ignore it.
+    # No column has replaced these, so a restore can ignore them.
+    dropped = {"repeat_count", "muted_until", "muted_until_generation"}
 
     assert set(line[model._meta.db_table][0]) - dropped <= {field.column for field in model._meta.concrete_fields}
 
