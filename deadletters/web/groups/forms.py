@@ -33,7 +33,7 @@ EFFECTS = {
     ),
     "mute": _("Silences the group’s notifications for a time. Automatic recovery goes on; to stop it, press Hold."),
     "resolve": _(
-        "Marks the error as gone, so that a new failure is a regression. It sends and closes no letter. To send "
+        "Marks the error as gone, so that a new failure is a regression. It does not send or close letters. To send "
         "them, press Recover, or turn on “Retry after a deploy” in their policy."
     ),
 }
