@@ -467,3 +467,14 @@ def test_caught_terminal_keeps_its_warning(run, handle, capture):
 
     assert outcome.reason == "terminal"
     assert outcome.warnings == (CAUGHT_WARNING,)
+
+
+def connect_to_cache():
+    try:
+        raise ConnectionError("SMTP is down")
+    except ConnectionError as error:
+        raise LookupError("No cache") from error
+
+
+def test_a_recovery_that_logs_another_error_with_a_similar_cause_is_a_success(run):
+    assert recover(run, connect, lambda: catch(connect_to_cache)).state == "SUCCESS"
