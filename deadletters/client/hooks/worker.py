@@ -195,6 +195,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     delivery: Delivery | None = None
     follows_delivery: bool
     """Whether the broker has delivered this task before, so that it may have a letter."""
+    follows_death = False
     has_reached_soft_limit = False
     has_lost_process = False
     has_lost_connection = False
@@ -275,7 +276,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         warnings = set(get_earlier_warnings(self.message.headers, self.id))
-        if self.task.acks_late and is_redelivered(self.message):
+        if self.follows_death:  # A restart also redelivers tasks, which have not started.
             warnings.add(INTERRUPTED_WARNING)
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
@@ -339,7 +340,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         with _log_errors():
             self.consumer.report_lost_tasks()  # RabbitMQ redelivers as soon as another worker of this host dies.
             deaths = deliveries.deaths.read(self.key)
-            self.follows_delivery |= bool(deaths)
+            self.follows_death = bool(deaths)
+            self.follows_delivery |= self.follows_death
             if (
                 cap
                 and len(deaths) >= cap
