@@ -30,7 +30,7 @@ DECLARE
 BEGIN
     FOR v_letter IN
         SELECT * FROM unnest(p_letters) AS requested(id)
-         CROSS JOIN LATERAL deadletters_read_letter(requested.id, p_now, p_policies) l
+         CROSS JOIN LATERAL deadletters_read_letter(requested.id, p_policies) l
          CROSS JOIN LATERAL deadletters_get_restriction(requested.id, p_now, p_policies)
          CROSS JOIN LATERAL deadletters_evaluate_policy(l.facts, p_policies)
     LOOP
@@ -64,11 +64,11 @@ END $$;
 --     A send that could not be delivered starts it too.
 -- has_item: false for most letters, which saves the search for their run.
 -- is_policy_pending: a changed policy has yet to reach every letter, so a saved time may be too early.
-CREATE FUNCTION deadletters_read_letter(p_letter uuid, p_now timestamptz, p_policies jsonb)
+CREATE FUNCTION deadletters_read_letter(p_letter uuid, p_policies jsonb)
 RETURNS TABLE (
     source_table text, recovery_status integer, operator_disposition integer, held_by_group uuid, stored_hold_reason text,
     next_recovery_at timestamptz, due_since timestamptz, recovery_attempts integer, last_recovery_at timestamptz,
-    facts jsonb, failed_at timestamptz, eta timestamptz, is_waiting boolean, is_released_or_reopened boolean,
+    facts jsonb, failed_at timestamptz, is_imported boolean, is_waiting boolean, is_released_or_reopened boolean,
     can_be_sent boolean, has_stream boolean, has_build boolean, has_item boolean, has_outdated_group boolean,
     is_simulated boolean, is_policy_pending boolean
 ) LANGUAGE sql STABLE AS $$
@@ -76,7 +76,7 @@ RETURNS TABLE (
            l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, deadletters_get_facts(l),
            greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz,
                     CASE WHEN l.last_event = 'withdraw' AND l.current_item_id IS NOT NULL THEN l.last_recovery_at END) AS failed_at,
-           deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, p_now) AS eta,
+           l.origin IS NOT NULL AS is_imported,
            l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_waiting,
            (l.decided_at > greatest(l.dead_lettered_at, l.last_recovery_at)) IS TRUE AS is_released_or_reopened,
            CASE WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL
@@ -107,8 +107,13 @@ DECLARE
         WHEN p_letter.next_recovery_at = p_letter.due_since + {{max_wait}} THEN p_letter.due_since  -- It has joined its gate.
         ELSE p_letter.next_recovery_at END;
     v_first_delay_ends_at timestamptz := p_letter.failed_at + p_letter.first_delay_seconds * interval '1 second';
+    v_eta timestamptz;
 BEGIN
-    due_at := greatest(v_delay_ends_at, CASE WHEN p_letter.is_automatic THEN p_letter.eta END,
+    IF p_letter.is_automatic AND p_letter.is_imported THEN  -- Finding the ETA can read the payload.
+        SELECT deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, p_now) INTO v_eta
+          FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter.id;
+    END IF;
+    due_at := greatest(v_delay_ends_at, v_eta,
                        CASE WHEN p_letter.is_automatic AND p_letter.is_policy_pending THEN v_first_delay_ends_at END);
     is_due := due_at <= p_now;
     sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
