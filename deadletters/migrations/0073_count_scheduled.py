@@ -7,6 +7,8 @@ from typing import Any
 
 from django.db import migrations, models
 
+from queues.sql import RunPostgreSQL
+
 KEY = ("fingerprint", "version", "source_table", "recovery_status", "operator_disposition", "is_scheduled")
 COLUMNS = ", ".join(KEY)
 OLD_COLUMNS = ", ".join(KEY[:-1])
@@ -53,7 +55,12 @@ class Migration(migrations.Migration):
     operations = [
         migrations.RemoveIndex("failuregroup", "deadletters_groups_unfinished"),
         migrations.AddField("groupcount", "is_scheduled", models.BooleanField(db_default=False)),
-        migrations.AddField("groupdelta", "is_scheduled", models.BooleanField(db_default=False)),
+        # A reversal keeps this column, because this version's triggers stay until another version installs its own.
+        RunPostgreSQL(
+            "ALTER TABLE deadletters_group_deltas ADD IF NOT EXISTS is_scheduled boolean DEFAULT false NOT NULL",
+            migrations.RunSQL.noop,
+            state_operations=[migrations.AddField("groupdelta", "is_scheduled", models.BooleanField(db_default=False))],
+        ),
         # Django cannot alter a composite primary key.
         migrations.SeparateDatabaseAndState(
             state_operations=[
