@@ -67,6 +67,7 @@ def assert_same_schema(database, other):
 
 @pytest.mark.essential
 def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered(old_host, migrated_database):
+    old_host.query("UPDATE deadletters_failure_groups SET muted_until = NULL")  # The upgrade holds a muted letter.
     before = read_contents(old_host)
     assert "queues.W010" in old_host.manage("check", "--database", "default").stderr
 
@@ -189,6 +190,9 @@ def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_wor
     assert "legal hold" in purge.stdout + purge.stderr
     assert set(old_host.query(subjects)) >= before
     assert muted_types == ["shop.OrderPlaced"]
+    assert old_host.query("SELECT message_type FROM wh_dead_letters WHERE hold_reason = 'upgraded'") == [
+        ("shop.OrderPlaced",)
+    ]
     assert set(statuses) == {200}
 
 

@@ -313,7 +313,10 @@ LIST_AUTOMATIC = """
 SELECT number FROM failures LEFT JOIN deadletters_evaluate_policy(deadletters_get_facts(letter)) p ON true
  WHERE p.max_recoveries > 0
 """
-LIST_AUTOMATIC_BEFORE = f"{LIST_AUTOMATIC} OR (letter).cause = 'no_handler' AND NOT (p.is_automatic OR p.is_opted_out)"
+LIST_AUTOMATIC_BEFORE = """
+SELECT number FROM failures LEFT JOIN deadletters_get_policy(letter) p ON true
+ WHERE p.max_recoveries > 0 OR (letter).cause = 'no_handler' AND NOT (p.is_automatic OR p.is_opted_out)
+"""
 
 
 def choose_policies(generator, defaults):

@@ -104,7 +104,7 @@ def test_line_is_not_a_logged_error_of_the_running_task(request):
         ),
         (
             (
-                "connect(app, url='x')\n@app.task\ndef send(): pass\n"
+                "connect(app, url='x', logged_errors={'*': 'all'})\n@app.task\ndef send(): pass\n"
                 "logger = logging.getLogger('shop.mail'); logging.config.dictConfig({'version': 1})"
             ),
             [],
