@@ -39,7 +39,7 @@ class GroupWait:
         message_type: Not masked.
         is_lower_bound: There may be more than `letters`, because not all were examined.
         until: The earliest known end of a wait. In a run, this is its start or its next canary.
-        letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
+        letter_id: The letter that failed last, at `last_failed_at`. `run_id` is a run in which some of them wait.
     """
 
     decision: Decision
@@ -117,7 +117,7 @@ def count_waits(
                 until=_get_earliest_end(waits),
                 letter_id=newest.letter_id,
                 last_failed_at=letter.dead_lettered_at,
-                run_id=newest.run_id,
+                run_id=next((wait.run_id for wait in (newest, *waits) if wait.run_id), None),
             )
         )
     return by_group
