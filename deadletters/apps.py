@@ -17,9 +17,9 @@ class DeadLettersConfig(AppConfig):
         from deadletters.alerts.channels import DESTINATION_PREFIX, AlertTransport
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
-        from deadletters.lifecycle import sql
+        from deadletters.lifecycle import pauses, sql
         from deadletters.models import DeadLetter, DeadLetterSubject
-        from deadletters.recovery import disabling
+        from deadletters.recovery import disabling, pausing
         from queues.core.dead_letters import CONNECTOR_PREFIX
         from queues.setup import definitions, fixtures, migrating
         from queues.transports.routes import RESERVED_PREFIXES
@@ -30,6 +30,7 @@ class DeadLettersConfig(AppConfig):
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
         if apps.is_installed("django_celery_beat"):  # It saves this row after every change, even in bulk.
             post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
+        pauses.recoveries_returned.connect(pausing.take_back_returned)
         connect_by_default(_open_celery_connector)
         fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})

@@ -32,6 +32,7 @@ from deadletters.web.letters import (
 )
 from deadletters.web.queues import messages, subscriptions
 from deadletters.web.queues import views as queues
+from deadletters.web.recovery import pauses as recovery_pauses
 from deadletters.web.recovery import views as runs
 
 
@@ -106,6 +107,8 @@ urlpatterns = [
     path("subject/notes", subjects.add_note, name="subject_add_note"),
     # Recovery runs
     path("runs/", runs.run_list, name="run_list"),
+    path("runs/pause", recovery_pauses.pause, name="recovery_pause"),
+    path("runs/resume", recovery_pauses.resume, name="recovery_resume"),
     path("runs/prepare", runs.create, name="run_create"),
     path("runs/<uuid:run_id>/", runs.detail, name="run_detail"),
     path("runs/<uuid:run_id>/preview", runs.preview, name="run_preview"),

@@ -28,7 +28,7 @@ from deadletters.recovery.queries.build_retries import get_deploy_retries
 from deadletters.triage.queues import pauses as pause_services
 from queues.admin.base import MAX_LINE
 from queues.masking.text import mask_and_truncate
-from queues.models import SourcePause
+from queues.models import Source, SourcePause
 
 
 @admin.register(RecoveryPolicy)
@@ -111,6 +111,12 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
 
 class PauseForm(OptimisticLockForm):
+    allow_unknown = forms.BooleanField(
+        label="Pause even if the name is unknown",
+        help_text="For example, before the deploy that adds it.",
+        required=False,
+    )
+
     class Meta:
         labels = {"kind": "Applies to", "value": "Type, perspective or destination", "reason": "Comment"}
         help_texts = {
@@ -123,8 +129,10 @@ class PauseForm(OptimisticLockForm):
         super().clean()
         cleaned = self.cleaned_data
         target = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
+        until = cleaned.get("until") if "until" in self.changed_data else None
+        allow_unknown = bool(self.instance.pk or cleaned.get("allow_unknown"))
         try:
-            pause_services.check_pause(**target, until=cleaned.get("until") if "until" in self.changed_data else None)
+            pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
         except ValidationError as exc:
             add_service_error(self, exc)
 
@@ -141,6 +149,13 @@ class SourcePauseAdmin(AuditedAdmin):
     ordering = ("-paused_at", "-id")
     list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", comment)
 
+    def get_queryset(self, request: HttpRequest) -> QuerySet[SourcePause]:
+        return super().get_queryset(request).filter(source__in=Source.values)  # Recovery is paused in the dashboard.
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        fields = super().get_fields(request, obj)
+        return fields if obj else [*fields, "allow_unknown"]
+
     def get_sources(self, obj: SourcePause) -> list[str] | None:
         return pause_services.get_affected_sources(obj.source, obj.value.strip())
 
@@ -149,7 +164,7 @@ class SourcePauseAdmin(AuditedAdmin):
             pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
             return
         values = {name: getattr(obj, name) for name in (*self.immutable_fields, "reason", "until")}
-        obj.pk = pause_services.pause(**values, user=request.user).pk
+        obj.pk = pause_services.pause(**values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"]).pk
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:

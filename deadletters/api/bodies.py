@@ -16,6 +16,7 @@ from deadletters.base.filters.selection import MAX_SELECTED, Letters, Matching
 from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.recovery.plan import Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
+from deadletters.reports.exports.pauses import QUEUES
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
 from deadletters.triage.letters.services import MAX_NOTE
@@ -229,3 +230,25 @@ class Report(serializers.Serializer):
     build = serializers.CharField(required=False)
     stream = serializers.CharField(required=False)
     source_reason = serializers.CharField(required=False, help_text="`terminal` if further attempts cannot succeed.")
+
+
+class RecoveryScope(CommentBody):
+    sources = serializers.ListField(
+        child=serializers.CharField(max_length=MAX_NAME),
+        required=False,
+        allow_empty=False,
+        max_length=100,
+        help_text="Defaults to all that the token's user may recover.",
+    )
+
+
+class QueueScope(CommentBody):
+    queue = serializers.ChoiceField(list(QUEUES))
+    name = serializers.CharField(
+        source="value", default="", help_text="A type, destination or perspective. Omit it for the whole queue."
+    )
+
+
+class QueuePause(QueueScope):
+    until = TimeField(**CLEARABLE, help_text="When the pause ends by itself.")
+    allow_unknown = serializers.BooleanField(required=False, help_text="Pause even if nothing knows the name.")

@@ -6,7 +6,7 @@ from django import forms
 
 from deadletters.api.bodies import get_field_name
 from deadletters.connectors.importing.storage import ImportOutcome
-from deadletters.reports.exports import audit, letters, records
+from deadletters.reports.exports import audit, letters, pauses, records
 from deadletters.reports.shapes import Boolean, Choice, Field, Id, Integer, List, Masked, Nested, Shape, Text, Time
 from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries.detail import get_call_choices
@@ -105,6 +105,7 @@ _SOURCE = Shape(
     truncated=Boolean(lambda row: bool(row.logged_errors.error), help_text="`logged_errors` could not be loaded."),
 )
 SOURCE_LIST = Shape("SourceList", results=List(Nested(_SOURCE)))
+PAUSE_LIST = Shape("PauseList", results=List(Nested(pauses.PAUSE)), truncated=Boolean())
 
 LETTER_PAGE = _paginate(
     Shape("LetterRow", **letters.LETTER_ROW.fields, version=Integer("row_version")),

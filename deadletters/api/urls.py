@@ -2,7 +2,7 @@
 
 from django.urls import path, re_path
 
-from deadletters.api import views, workers
+from deadletters.api import pauses, views, workers
 from deadletters.api.responses import not_found
 from deadletters.api.schema import Schema
 
@@ -28,6 +28,11 @@ endpoints = [
     path("runs/<uuid:run_id>/resume/", views.RunResume.as_view(), name="run_resume"),
     path("runs/<uuid:run_id>/end-wait/", views.RunEndWait.as_view(), name="run_end_wait"),
     path("runs/<uuid:run_id>/stop/", views.RunStop.as_view(), name="run_stop"),
+    path("pauses/", pauses.PauseList.as_view(), name="pause_list"),
+    path("recovery/pause/", pauses.RecoveryPause.as_view(), name="recovery_pause"),
+    path("recovery/resume/", pauses.RecoveryResume.as_view(), name="recovery_resume"),
+    path("queues/pause/", pauses.QueuePause.as_view(), name="queue_pause"),
+    path("queues/resume/", pauses.QueueResume.as_view(), name="queue_resume"),
     path("audit/", views.AuditList.as_view(), name="audit_list"),
     path("sources/", views.SourceList.as_view(), name="source_list"),
     path("sources/<str:source>/letters/", views.SourceLetters.as_view(), name="source_letters"),

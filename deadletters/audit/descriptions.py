@@ -153,6 +153,8 @@ ACTIONS = {
     "pause": (gettext_lazy("Pause queue"), gettext_lazy("Paused %(pause_target)s")),
     "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
     "resume": (gettext_lazy("Resume queue"), gettext_lazy("Resumed %(pause_target)s")),
+    "pause_recovery": (gettext_lazy("Pause recovery"), gettext_lazy("Paused recovery for %(sources)s")),
+    "resume_recovery": (gettext_lazy("Resume recovery"), gettext_lazy("Resumed recovery for %(sources)s")),
     "retry_destination": (gettext_lazy("Retry destination"), gettext_lazy("Retried destination %(destination)s")),
     "retire_subscription": (gettext_lazy("Retire subscription"), gettext_lazy("Retired %(perspective)s")),
     "save_view": (gettext_lazy("Save view"), gettext_lazy("Saved the view “%(view)s”")),

@@ -18,6 +18,7 @@ from deadletters.audit.log import record
 from deadletters.base.exceptions import error_message
 from deadletters.base.wakeups import wake_dispatcher_after
 from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.pauses import get_paused_sources, try_share_pauses
 from deadletters.lifecycle.policies.apply import try_share_policies
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.schedule import is_recovery_enabled
@@ -122,7 +123,13 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     if run.state == RunState.READY:
         _start(run, plan)
         return True
+    if not try_share_pauses():
+        wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
+        return False
     if run.is_automatic and not _may_automate(run):
+        return False
+    # Other runs still act on their outcomes, and send the letters of other sources. A gate would close.
+    if run.has_gate and get_paused_sources().covers(run.sources):
         return False
     if run.waiting_since:
         cache.pop(run.pk, None)
@@ -264,7 +271,7 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     """Send as many items as the plan allows. Return True if any were sent or skipped."""
     tokens = _available_tokens(run, plan.rate) if plan.rate else MAX_ITEMS_PER_STEP
     limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
-    if limit < 1:
+    if limit < 1 or get_paused_sources().covers(run.sources):
         return False
     # A policy's letters wait until the other call's outcome is known.
     if (

@@ -19,6 +19,7 @@ from deadletters.audit.log import Actor, record, record_many
 from deadletters.base.wakeups import wake_dispatcher, wake_dispatcher_after
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
+from deadletters.lifecycle.pauses import get_resume_time
 from deadletters.lifecycle.policies.decisions import LetterDecision, apply_policies, decide
 from deadletters.lifecycle.rules import CANARY_INTERVAL, MAX_WAIT, OPEN
 from deadletters.lifecycle.transitions import lock_calls
@@ -76,7 +77,8 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
     snapshot.add_letters(run, {letter_id: row.sends_left or 0 for letter_id, row in decisions.items()})
     now = database_now()
     restarts_at = now if run.state == RunState.PAUSED else run.interrupted_at
-    due_since = Greatest(Coalesce("due_since", Value(now)), Value(restarts_at, DateTimeField()))
+    restarts = (Value(at, DateTimeField()) for at in (restarts_at, get_resume_time(run.only_source)))
+    due_since = Greatest(Coalesce("due_since", Value(now)), *restarts)
     letters = DeadLetter.objects.filter(pk__in=decisions)
     letters.update(due_since=due_since, next_recovery_at=due_since + MAX_WAIT)
     if letters.filter(_IS_PERIODIC).exists():

@@ -10,6 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.base.wakeups import wake_dispatcher_after
 from deadletters.connectors import destinations
+from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.lifecycle.transitions import ignore_etas, lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.letters import RecoveryToken
@@ -134,8 +135,13 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 
 def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
-    """Return the waiting items whose call is not in flight in any run. With a patch, nor may their stream be."""
+    """Return the waiting items that are not paused, and whose call is not in flight in any run.
+
+    With a patch, nor may their stream be in flight.
+    """
     items = run.items.filter(state=ItemState.WAITING)
+    if paused := get_paused_sources():
+        items = items.exclude(Exists(DeadLetter.objects.filter(paused.as_filter(), pk=OuterRef("dead_letter_id"))))
     if plan.is_in_canary(run) and not plan.ignore_eta:
         due_items = items.exclude(delayed_until__gt=Now())
         if due_items.exists():  # They would have to wait for a canary that is not due.

@@ -8,6 +8,7 @@ from django.db import transaction
 from deadletters.base import wakeups
 from deadletters.connectors.remote import claims
 from deadletters.lifecycle.rules import OUTCOME_TIMEOUT
+from deadletters.recovery import pausing
 from queues.db import fetch_value
 
 LOST_AFTER = timedelta(minutes=5)
@@ -28,9 +29,10 @@ _SWEEPS = (
 
 
 def sweep() -> int:
-    """End cancelled, blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
+    """End paused, cancelled, blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
     params: dict[str, Any] = {"limit": BATCH_ROWS, "timeout": OUTCOME_TIMEOUT, "lost_after": LOST_AFTER}
-    total = 0
+    with transaction.atomic():  # First, so that what a pause has missed does not time out.
+        total = pausing.take_back_queued().withdrawn
     for _ in range(MAX_BATCHES):
         with transaction.atomic():
             count = claims.end_abandoned(BATCH_ROWS)

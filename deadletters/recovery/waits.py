@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.common.failures.warnings import WarningCode
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
+from deadletters.lifecycle.pauses import ALL_SOURCES, get_recovery_pauses
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunState
 from deadletters.models.letters import RecoveryToken
@@ -42,6 +43,7 @@ class WaitKind(models.TextChoices):
     SAME_CALL = "same_call", _("Waiting for an identical call that is being recovered outside this run")
     RATE = "rate", _("Waiting for the rate limit")
     SCHEDULE_DISABLED = "schedule_disabled", _("Automatic recovery is switched off, so this run sends nothing")
+    RECOVERY_PAUSED = "recovery_paused", _("Waiting until recovery is resumed")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +70,12 @@ class Wait:
 
     @property
     def can_end(self) -> bool:
-        return self.kind not in (WaitKind.RATE, WaitKind.SAME_CALL, WaitKind.SCHEDULE_DISABLED)
+        return self.kind not in (
+            WaitKind.RATE,
+            WaitKind.SAME_CALL,
+            WaitKind.SCHEDULE_DISABLED,
+            WaitKind.RECOVERY_PAUSED,
+        )
 
     def describe(self) -> str:
         """Return a translated sentence, without the times."""
@@ -85,9 +92,21 @@ def get_wait(run: RecoveryRun) -> Wait | None:
         return _get_start_wait(run, now)
     if run.is_automatic and not is_recovery_enabled():
         return Wait(kind=WaitKind.SCHEDULE_DISABLED, since=run.started_at or now)
+    if wait := _get_pause_wait(run, plan):
+        return wait
     if run.waiting_since:
         return _get_gate_wait(run, plan, now, since=run.waiting_since)
     return _get_window_wait(run, plan, now)
+
+
+def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
+    """Return a wait if the run has letters left to send, and recovery is paused for all that it could send."""
+    pause = get_recovery_pauses().filter(value__in=[ALL_SOURCES, *(run.sources or ())]).first()
+    if pause is None or not (run.has_gate or run.items.filter(state=ItemState.WAITING).exists()):
+        return None
+    if pause.value != ALL_SOURCES and store.get_sendable_items(run, plan).exists():
+        return None
+    return Wait(kind=WaitKind.RECOVERY_PAUSED, since=pause.paused_at)
 
 
 def _get_window_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:

@@ -6,17 +6,20 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from functools import cached_property
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 from django.db import models
 from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.lifecycle.pauses import get_recovery_pauses
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import Reception
 from deadletters.reports import progress
 from queues.conf import conf
-from queues.models import DueWork, ServiceInstance
+from queues.models import DueWork, ServiceInstance, SourcePause
 from queues.upkeep import periodic
 from queues.workers import schedule
 
@@ -103,10 +106,13 @@ class Health:
     def __init__(self) -> None:
         # Without `is_needed`, the query reads only the few rows of the due times.
         works = [replace(work, is_needed=None) for work in periodic.get_work()]
-        # Every page asks whether a source is behind, so that condition shares the query.
+        # Every page asks whether a source is behind and whether recovery is paused, so both share the query.
         works[0] = replace(works[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
+        works[1] = replace(works[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
         states = periodic.get_states(works)
-        self._is_behind = any(state.is_needed for state in states)
+        answers = {state.work.name: state.is_needed for state in states}
+        self._is_behind = answers.get(works[0].name, False)
+        self._may_be_paused = answers.get(works[1].name, True)
         self.now = states[0].now if states else timezone.now()
         known = {state.work.name for state in states}
         for work in works:
@@ -128,6 +134,12 @@ class Health:
     def behind_sources(self) -> Sequence[str]:
         """The remote sources whose reports are delayed by the dashboard."""
         return sorted(Reception.objects.behind().values_list("source", flat=True)) if self._is_behind else []
+
+    @cached_property
+    def recovery_pauses(self) -> Sequence[Sequence[SourcePause]]:
+        """The pauses of recovery, oldest first. Each has a row for every source that was paused with it."""
+        rows = get_recovery_pauses() if self._may_be_paused else ()
+        return [list(pause) for _at, pause in groupby(rows, attrgetter("paused_at"))]
 
     @cached_property
     def problems(self) -> Sequence[Problem]:

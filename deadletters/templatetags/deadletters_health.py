@@ -1,5 +1,6 @@
-"""Template tags that keep a page from looking healthy while periodic work is overdue."""
+"""Template tags that keep a page from looking healthy while periodic work is overdue or recovery is paused."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from django import template
@@ -8,8 +9,13 @@ from django.utils.translation import gettext as _
 
 from deadletters.base import permissions
 from deadletters.base.display.sections import Section, load_section
+from deadletters.base.rights import get_allowed_sources
+from deadletters.lifecycle.pauses import ALL_SOURCES
+from deadletters.recovery import pausing
 from deadletters.reports.health import Activity, Health
 from deadletters.triage.groups.refingerprint import has_ungrouped_letters
+from deadletters.web.recovery.forms import PauseRecoveryForm
+from queues.models import SourcePause
 
 register = template.Library()
 
@@ -41,10 +47,37 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
     return ""
 
 
+@register.inclusion_tag("deadletters/components/recovery_pause.html", takes_context=True)
+def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
+    """Say who has paused recovery and why, and offer to resume those of its sources that the user may recover."""
+    allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
+    values = [row.value for row in rows]
+    own_values = [value for value in values if allowed.covers([value] if value else None)]
+    return {
+        "pause": rows[0],
+        "sources": pausing.describe(values),
+        "own_values": own_values,
+        "csrf_token": context.get("csrf_token"),
+    }
+
+
+@register.inclusion_tag("deadletters/recovery/_pause_all.html", takes_context=True)
+def pause_recovery_button(context: Any) -> dict[str, Any]:
+    """Offer to pause the sources that the user may recover, unless they are all paused."""
+    allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
+    health = _load_health(context["request"]).value
+    paused = {row.value for rows in (health.recovery_pauses if health else ()) for row in rows}
+    values = {ALL_SOURCES} if allowed.names is None else allowed.names
+    if ALL_SOURCES in paused or values <= paused:
+        return {}
+    return {"form": PauseRecoveryForm(), "sources": pausing.describe(values), "csrf_token": context.get("csrf_token")}
+
+
 def _load_health(request: HttpRequest) -> Section[Health]:
     def load() -> Health:
         health = Health()
-        health.problems, health.behind_sources  # noqa: B018 - their queries need the section's timeout too
+        # Their queries need the section's timeout too.
+        health.problems, health.behind_sources, health.recovery_pauses  # noqa: B018
         return health
 
     if not hasattr(request, "deadletters_health"):

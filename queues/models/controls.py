@@ -7,6 +7,9 @@ from django.db.models.functions import Now
 from queues.models.fields import timestamps_in_range
 from queues.models.messages import Source
 
+RECOVERY = "recovery"
+"""The `source` and `kind` of a pause of recovery. No queue has this name, so no claim is affected by such a row."""
+
 
 class PauseKind(models.TextChoices):
     """The scope of a pause. Perspectives are paused with `TYPE`."""
@@ -16,10 +19,17 @@ class PauseKind(models.TextChoices):
     DESTINATION = "destination", "A destination"
 
 
+class QueuePauseManager(models.Manager["SourcePause"]):
+    def get_queryset(self) -> models.QuerySet["SourcePause"]:
+        return super().get_queryset().exclude(source=RECOVERY)
+
+
 class SourcePause(models.Model):
     """A source, message type, perspective or destination that an operator has paused.
 
     Resuming deletes the row. An expired pause has no effect, and is replaced if the same target is paused again.
+
+    The table also has the dashboard's pauses of recovery, which `objects` leaves out. See `RECOVERY`.
 
     Attributes:
         value: The message type, perspective or destination. Empty for a whole source.
@@ -35,6 +45,9 @@ class SourcePause(models.Model):
     reason = models.TextField(blank=True, db_default="")
     until = models.DateTimeField(null=True, blank=True)
 
+    with_recovery = models.Manager["SourcePause"]()  # The default manager, so that fixtures have every row.
+    objects = QueuePauseManager()
+
     class Meta:
         db_table = "queues_pauses"
         required_db_vendor = "postgresql"
@@ -47,13 +60,16 @@ class SourcePause(models.Model):
             ),
             models.CheckConstraint(
                 name="queues_pauses_value_fits_kind",
-                condition=Q(kind=PauseKind.SOURCE, value="") | (~Q(kind=PauseKind.SOURCE) & ~Q(value="")),
+                condition=Q(kind=PauseKind.SOURCE, value="")
+                | (~Q(kind=PauseKind.SOURCE) & ~Q(value=""))
+                | Q(kind=RECOVERY),
             ),
             models.CheckConstraint(
                 name="queues_pauses_source_has_kind",
                 condition=Q(kind=PauseKind.SOURCE, source__in=(Source.INBOX, Source.OUTBOX, Source.PERSPECTIVE))
                 | Q(kind=PauseKind.TYPE, source__in=(Source.INBOX, Source.PERSPECTIVE))
-                | Q(kind=PauseKind.DESTINATION, source=Source.OUTBOX),
+                | Q(kind=PauseKind.DESTINATION, source=Source.OUTBOX)
+                | Q(kind=RECOVERY, source=RECOVERY),
             ),
         ]
 

@@ -92,6 +92,11 @@ def run_pause_request(page, letter):
     return get_url("run_action"), {"action": "pause"}
 
 
+def recovery_resume_request(page, _letter):
+    page.post("/runs/pause")
+    return "/runs/resume", {}
+
+
 def stream_request(_page, letter):
     stream = uuid4()
     Stream.objects.create(queue="wh_inbox", stream_id=stream, due_at=NOON, held_by=letter.pk)
@@ -158,6 +163,8 @@ REQUEST_BUILDERS = {
     "run_destination": run_request("run_destination"),
     "run_patch": run_request("run_patch", patch='[{"op": "remove", "path": "/a"}]', step="save"),
     "run_action": run_pause_request,
+    "recovery_pause": lambda _page, _letter: ("/runs/pause", {"reason": "deploying"}),
+    "recovery_resume": recovery_resume_request,
     "policy_add": policy_add_request,
     "policy_edit": policy_edit_request,
     "policy_move": lambda _page, _letter: (get_url("policy_move"), {"direction": "up"}),

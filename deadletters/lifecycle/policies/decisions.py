@@ -17,7 +17,7 @@ from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
 
 _AT_GATE = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
-_BY_SCHEDULE = (*_AT_GATE, Decision.IN_RUN, Decision.IN_FLIGHT, Decision.AWAITS_HANDLER)
+_BY_SCHEDULE = (*_AT_GATE, Decision.IN_RUN, Decision.IN_FLIGHT, Decision.AWAITS_HANDLER, Decision.RECOVERY_PAUSED)
 """The decisions that can differ if the recovery schedule is disabled."""
 
 

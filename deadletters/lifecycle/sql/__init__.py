@@ -35,6 +35,7 @@ SQL_DIR = Path(__file__).parent
 FILES = [
     "rules/letters.sql",
     "rules/lifecycle.sql",
+    "rules/pauses.sql",
     "rules/progress.sql",
     "rules/warnings.sql",
     "arrival/fingerprints.sql",

@@ -26,6 +26,7 @@ from deadletters.contents.payloads.secrets import load_letter_secrets, load_mess
 from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules
+from deadletters.lifecycle.pauses import recoveries_returned
 from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.lifecycle.transitions import withdraw_cancelled
 from deadletters.models import DeadLetter
@@ -117,6 +118,7 @@ class Store:
         may_have_left = (OutcomeKind.SUCCESS, OutcomeKind.UNCONFIRMED)
         if returned := [each.dead_letter_id for each in attempts if each.outcome not in may_have_left]:
             withdraw_cancelled(returned)
+            recoveries_returned.send(type(self), letter_ids=returned)
             if attempts[0].source == OUTBOX:
                 settle_awaited(returned)
         published = [each for each in attempts if each.source == OUTBOX and each.outcome in may_have_left]

@@ -3,16 +3,19 @@
 from datetime import datetime
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.base import permissions
 from deadletters.base.exceptions import AlreadyPaused, field_error
 from deadletters.common.text import make_storable
-from deadletters.triage.queues.queries.pauses import LANE_KINDS
+from deadletters.triage.queues.queries.names import is_known_lane
+from deadletters.triage.queues.queries.pauses import LANE_KINDS, get_active
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import SOURCES
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
@@ -23,6 +26,12 @@ from queues.workers import wakeups
 
 MAX_LANE_LENGTH = 500
 MAX_REASON_LENGTH = 500
+UNKNOWN_NAME = "unknown_name"
+UNKNOWN_MESSAGES = {
+    Source.INBOX: gettext_lazy("No such message type is known, so nothing was paused."),
+    Source.OUTBOX: gettext_lazy("No such destination is known, so nothing was paused."),
+    Source.PERSPECTIVE: gettext_lazy("No such perspective is known, so nothing was paused."),
+}
 
 
 def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
@@ -43,7 +52,14 @@ def get_affected_sources(source: str, destination: str | None) -> list[str] | No
 
 @transaction.atomic
 def pause(
-    *, source: str, kind: str, value: str = "", user: Any, reason: str = "", until: datetime | None = None
+    *,
+    source: str,
+    kind: str,
+    value: str = "",
+    user: Any,
+    reason: str = "",
+    until: datetime | None = None,
+    allow_unknown: bool = False,
 ) -> SourcePause:
     """Stop drainers from claiming messages of a source, or of the type, destination or perspective named by `value`.
 
@@ -51,19 +67,18 @@ def pause(
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
-        ValidationError: The scope is invalid, or `until` is not in the future.
+        ValidationError: The scope is invalid, `until` is not in the future, or nothing knows the name and
+            `allow_unknown` is not set.
         AlreadyPaused: An active pause has the same scope.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
-    scope = {"source": source, "kind": kind, "value": value.strip()}
-    check_pause(**scope, until=until)
-    if source == Source.PERSPECTIVE and (perspective := find_perspective(scope["value"])):
-        scope["value"] = perspective.key
+    check_pause(source=source, kind=kind, value=value, until=until, allow_unknown=allow_unknown)
+    scope = {"source": source, "kind": kind, "value": _get_lane(source, value)}
     SourcePause.objects.filter(**scope, until__lte=Now()).delete()
     try:
         with transaction.atomic():
             source_pause = SourcePause.objects.create(
-                **scope, until=until, paused_by=actor.name, reason=_clean_reason(reason)
+                **scope, until=until, paused_by=actor.name, reason=clean_reason(reason)
             )
     except IntegrityError as exc:
         raise AlreadyPaused from exc
@@ -85,7 +100,7 @@ def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | Non
     before = describe(source_pause)
     if until != source_pause.until:
         _check_until(until)
-    source_pause.reason, source_pause.until = _clean_reason(reason), until
+    source_pause.reason, source_pause.until = clean_reason(reason), until
     if describe(source_pause) != before:
         source_pause.save(update_fields=["reason", "until"])
         log.record(
@@ -104,9 +119,24 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
     """
     actor, source_pause = _authorize_and_lock(user, pause_id)
     SourcePause.objects.filter(pk=pause_id).delete()
-    log.record(actor=actor, action="resume", before=describe(source_pause), reason=_clean_reason(reason))
+    log.record(actor=actor, action="resume", before=describe(source_pause), reason=clean_reason(reason))
     wakeups.wake(source_pause.source)
     return source_pause
+
+
+@transaction.atomic
+def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "") -> bool:
+    """Remove the pause of a whole source, or of the lane named by `value`. Return False if there is no active one.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+    """
+    authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
+    active = get_active(controls.database_now()).select_for_update()
+    source_pauses = list(active.filter(source=source, value__in=[value.strip(), _get_lane(source, value)]))
+    for source_pause in source_pauses:
+        resume(pause_id=source_pause.pk, user=user, reason=reason)
+    return bool(source_pauses)
 
 
 @transaction.atomic
@@ -140,8 +170,10 @@ def describe(source_pause: SourcePause) -> dict[str, Any]:
     }
 
 
-def check_pause(*, source: str | None, kind: str | None, value: str | None, until: datetime | None) -> None:
-    """Raise ValidationError if a pause's scope or expiry time is invalid."""
+def check_pause(
+    *, source: str | None, kind: str | None, value: str | None, until: datetime | None, allow_unknown: bool
+) -> None:
+    """Raise ValidationError if a pause's scope or expiry time is invalid, or if its name is probably misspelt."""
     if source not in SOURCES:
         raise field_error("source", _("must be one of %(choices)s") % {"choices": ", ".join(SOURCES)})
     kinds = (PauseKind.SOURCE, LANE_KINDS[Source(source)])
@@ -158,6 +190,14 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
             "value", _("must be text of at most %(limit)s characters") % {"limit": f"{MAX_LANE_LENGTH:,}"}
         )
     _check_until(until)
+    if lane and not allow_unknown and not is_known_lane(source, lane, controls.database_now()):
+        raise ValidationError({"value": ValidationError(UNKNOWN_MESSAGES[Source(source)], code=UNKNOWN_NAME)})
+
+
+def _get_lane(source: str, name: str) -> str:
+    """Return the stored form of a name. A perspective keeps its key when it is renamed."""
+    perspective = find_perspective(name.strip()) if source == Source.PERSPECTIVE else None
+    return perspective.key if perspective else name.strip()
 
 
 def _authorize_and_lock(user: Any, pause_id: int) -> tuple[Actor, SourcePause]:
@@ -174,5 +214,6 @@ def _check_until(until: datetime | None) -> None:
         raise field_error("until", _("must be in the future"))
 
 
-def _clean_reason(reason: str) -> str:
+def clean_reason(reason: str) -> str:
+    """Return a pause's reason as one line that can be stored."""
     return " ".join(make_storable(reason).split())[:MAX_REASON_LENGTH]

@@ -50,6 +50,7 @@ RECOVER_MESSAGES = {
     RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination. Its page says what to do."),
     RecoverResult.HAS_WARNINGS: gettext_lazy("Not sent: %(warnings)s To send it anyway, recover it on its own page."),
     RecoverResult.SAME_CALL_RUNNING: gettext_lazy("Not sent: a run is sending an identical call. Wait for its result."),
+    RecoverResult.RECOVERY_PAUSED: gettext_lazy("Not sent: recovery is paused. Try again after it is resumed."),
     RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
     RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again later."),
 }

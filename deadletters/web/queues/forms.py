@@ -35,6 +35,11 @@ class PauseForm(ActionForm):
         max_length=MAX_LANE_LENGTH,
         required=False,
     )
+    allow_unknown = forms.BooleanField(
+        label=_("Pause even if the name is unknown"),
+        help_text=_("For example, before the deploy that adds it."),
+        required=False,
+    )
     until = LocalDateTimeField(label=_("Resume at"), help_text=_("Leave blank to resume manually."), required=False)
     reason = ReasonField()
 

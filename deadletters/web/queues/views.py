@@ -59,6 +59,7 @@ def pause(request: HttpRequest) -> HttpResponse:
                 user=request.user,
                 reason=data["reason"],
                 until=data["until"],
+                allow_unknown=data["allow_unknown"],
             )
         except ValidationError as error:
             form.add_service_error(error)

@@ -12,7 +12,8 @@ from deadletters.contents.payloads.patches import Patch
 from deadletters.models import RecoveryRun
 from deadletters.recovery import plan
 from deadletters.recovery.plan import Duplicates, Plan
-from deadletters.web.common.forms import NoteCheckingForm, VersionedActionForm
+from deadletters.triage.queues.pauses import MAX_REASON_LENGTH
+from deadletters.web.common.forms import ActionForm, NoteCheckingForm, VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
 """To start a larger run, the user has to type its number of letters."""
@@ -182,3 +183,9 @@ class PatchForm(VersionedActionForm):
             return Patch(self.cleaned_data["patch"])
         except forms.ValidationError as error:
             raise forms.ValidationError(error.messages) from error
+
+
+class PauseRecoveryForm(ActionForm):
+    """Pause the recovery of all the user's sources."""
+
+    reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."), max_length=MAX_REASON_LENGTH)

@@ -14,7 +14,7 @@
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
 --     A build retry runs only on the build p_generation. rejections.sql decides whether a letter may be sent.
 -- Returns one row per request. outcome is 'sent' or a rejection; error_code is a SQLSTATE.
--- Locks: letters in id order, then the new messages, then occurrences.
+-- Locks: letters in id order, the lock of the pauses (shared), then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
     p_requests jsonb, p_actor text, p_kind text DEFAULT 'manual', p_generation text DEFAULT NULL,
     p_now timestamptz DEFAULT clock_timestamp()
@@ -75,6 +75,8 @@ DECLARE
     v_sources text[];
     v_sent uuid[] := '{}';
 BEGIN
+    -- A new pause waits for this transaction, and then takes back what it has queued.
+    PERFORM pg_advisory_xact_lock_shared(hashtext('deadletters.recovery_pauses'));
     SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
            array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
       INTO v_checked, v_eligible, v_sources FROM deadletters_check_requests(p_requests, p_kind, p_now) c;
@@ -127,6 +129,7 @@ BEGIN
            CASE
            WHEN l.dead_letter_id IS NULL THEN 'gone'
            WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
+           WHEN (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p) THEN 'recovery_paused'
            WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'

@@ -99,7 +99,8 @@ DECLARE
                  ORDER BY i.is_canary DESC, i.position LIMIT p_limit) i
          CROSS JOIN LATERAL deadletters_get_rejection(
                i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind, p_run, p_now) c
-         WHERE c.rejection <> 'stream_blocked');  -- The earlier letter may be next in this run.
+         -- The earlier letter of a stream may be next in this run, and a pause ends.
+         WHERE c.rejection NOT IN ('stream_blocked', 'recovery_paused'));
 BEGIN
     PERFORM deadletters_skip_items(v_skipped, p_now);
     RETURN coalesce(jsonb_array_length(v_skipped), 0);

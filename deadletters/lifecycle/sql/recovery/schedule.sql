@@ -1,6 +1,7 @@
 -- Select letters for automatic recovery.
 
--- Locks and returns up to p_limit open letters that are due for a check, most overdue first. Skips locked letters.
+-- Locks and returns up to p_limit open letters that are due for a check, most overdue first. Skips locked letters,
+-- and those whose recovery is paused.
 CREATE FUNCTION deadletters_due_letters(
     p_limit integer, p_now timestamptz DEFAULT clock_timestamp(), p_requested_only boolean DEFAULT false
 ) RETURNS SETOF uuid LANGUAGE sql AS $$
@@ -8,6 +9,8 @@ CREATE FUNCTION deadletters_due_letters(
       FROM wh_dead_letters l
      WHERE l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at <= p_now
        AND (NOT p_requested_only OR l.operator_disposition = {{Disposition.RETRY_NOW}})
+       AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause('') p)  -- Saves the scan.
+       AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p)
      ORDER BY l.next_recovery_at, l.dead_letter_id
      LIMIT p_limit FOR UPDATE SKIP LOCKED
 $$;

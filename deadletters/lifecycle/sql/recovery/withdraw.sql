@@ -36,9 +36,11 @@ $$;
 -- between two attempts has used those, and stays in the letter's history.
 --
 -- p_reason: the reason with which their run items are skipped.
+-- p_refunds_all: a message that has had an attempt also gets back its send and its build retry.
 -- Locks: streams, messages, then occurrences and items.
-CREATE FUNCTION deadletters_withdraw_unsent(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'changed')
-RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
+CREATE FUNCTION deadletters_withdraw_unsent(
+    p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'changed', p_refunds_all boolean DEFAULT false
+) RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_letters uuid[] := deadletters_find_unsent(p_letters);
     v_tried uuid[];
@@ -56,14 +58,14 @@ BEGIN
     v_items := ARRAY(SELECT l.current_item_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters));
 
     UPDATE wh_dead_letters l
-       SET recoveries_total = greatest(l.recoveries_total - 1, 0), current_item_id = NULL,
+       SET recoveries_total = greatest(l.recoveries_total - (l.dead_letter_id = ANY (v_untried))::integer, 0), current_item_id = NULL,
            recovery_attempts = greatest(l.recovery_attempts - (
                SELECT count(*) FROM deadletters_occurrences o
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count AND o.is_recovery_counted), 0),
            retried_on_generations = array_remove(l.retried_on_generations, (
                SELECT r.generation FROM deadletters_recovery_runs r
                 WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)))
-     WHERE l.dead_letter_id = ANY (v_untried);
+     WHERE l.dead_letter_id = ANY (CASE WHEN p_refunds_all THEN v_letters ELSE v_untried END);
     UPDATE wh_dead_letters l SET cycle = l.cycle + 1 WHERE l.dead_letter_id = ANY (v_tried);
 
     -- An occurrence that has had an earlier recovery keeps the record of one, for a late outcome.
@@ -116,6 +118,17 @@ BEGIN
                          OR l.stream_id IS NOT NULL AND deadletters_get_earlier_letter(l.dead_letter_id) IS NOT NULL END);
 END $$;
 
+-- Makes the items of withdrawn recoveries wait again. Locks: the items.
+CREATE FUNCTION deadletters_reset_items(p_items uuid[]) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    -- sent_at tells a run with a patch that it has edited the letter.
+    UPDATE deadletters_recovery_items i
+       SET (cycle, row_version, sent_at) = (
+               SELECT l.cycle, l.row_version, l.last_recovery_at FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
+           state = 'waiting', reason = '', deadline_at = NULL, ended_at = NULL
+     WHERE i.item_id = ANY (p_items);
+END $$;
+
 -- Withdraws the queued recoveries of a run that must not send for a while, and makes their items wait again.
 --
 -- Returns the ids of their letters. Locks: letters in id order, streams, messages, then occurrences and items. The caller
@@ -133,11 +146,53 @@ DECLARE
          ORDER BY l.dead_letter_id FOR UPDATE);
 BEGIN
     v_letters := deadletters_withdraw_unsent(v_letters, p_now, 'withdrawn');
-    -- sent_at tells a run with a patch that it has edited the letter.
-    UPDATE deadletters_recovery_items i
-       SET (cycle, row_version, sent_at) = (
-               SELECT l.cycle, l.row_version, l.last_recovery_at FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
-           state = 'waiting', reason = '', deadline_at = NULL, ended_at = NULL
-     WHERE i.run_id = p_run AND i.dead_letter_id = ANY (v_letters);
+    PERFORM deadletters_reset_items(ARRAY(
+        SELECT i.item_id FROM deadletters_recovery_items i WHERE i.run_id = p_run AND i.dead_letter_id = ANY (v_letters)));
     RETURN v_letters;
+END $$;
+
+-- Withdraws those of the letters' recoveries that are paused and still queued, at no cost to their limits. Returns a row
+-- for each.
+--
+-- is_in_run: its item waits again. It is false if no run sent the letter, if the run is ending, and after "Retry now",
+--     which the send has used up.
+-- actor, is_due, has_call_choice: who sent it, whether that ended any wait for its ETA, and whether they chose how its
+--     arguments are bound.
+-- Locks: letters, skipping locked ones, then as deadletters_withdraw_unsent.
+CREATE FUNCTION deadletters_take_back_paused(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
+RETURNS TABLE (dead_letter_id uuid, source text, is_in_run boolean, actor text, is_due boolean, has_call_choice boolean)
+LANGUAGE plpgsql{{by_key}} AS $$
+#variable_conflict use_column
+DECLARE
+    v_letters uuid[] := ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY (p_letters) AND (l.recovery_status = {{RecoveryStatus.RECOVERING}}) IS TRUE
+           AND l.last_event <> 'cancel' AND (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p)
+           FOR UPDATE SKIP LOCKED);
+    v_sends jsonb;
+BEGIN
+    IF cardinality(v_letters) = 0 THEN
+        RETURN;
+    END IF;
+    SELECT jsonb_agg(s) INTO v_sends FROM (
+        SELECT l.dead_letter_id, l.source_table AS source, i.item_id, (t.due_at <= p_now) IS TRUE AS is_due,
+               (t.by_name OR t.by_position) IS TRUE AS has_call_choice,
+               coalesce(deadletters_recovered_by(l.dead_letter_id) ->> 'user', '') AS actor
+          FROM wh_dead_letters l
+          LEFT JOIN LATERAL deadletters_get_latest_token(l.dead_letter_id) t ON true
+          LEFT JOIN LATERAL (
+               SELECT i.item_id FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+                WHERE i.item_id = l.current_item_id AND (i.state IN ('sent', 'timed_out')) IS TRUE
+                  AND r.finished_at IS NULL AND r.stop_reason = '' AND (r.kind <> 'schedule' OR r.has_gate) LIMIT 1) i ON true
+         WHERE l.dead_letter_id = ANY (v_letters)) s;
+
+    v_letters := deadletters_withdraw_unsent(v_letters, p_now, 'withdrawn', p_refunds_all => true);
+    PERFORM deadletters_reset_items(ARRAY(
+        SELECT s.item_id FROM jsonb_to_recordset(v_sends) AS s(dead_letter_id uuid, item_id uuid)
+         WHERE s.dead_letter_id = ANY (v_letters)));
+    RETURN QUERY
+    SELECT s.dead_letter_id, s.source, s.item_id IS NOT NULL, s.actor, s.is_due, s.has_call_choice
+      FROM jsonb_to_recordset(v_sends)
+           AS s(dead_letter_id uuid, source text, item_id uuid, actor text, is_due boolean, has_call_choice boolean)
+     WHERE s.dead_letter_id = ANY (v_letters);
 END $$;

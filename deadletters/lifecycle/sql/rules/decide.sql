@@ -1,8 +1,8 @@
 -- The one decision: may a letter be sent now, why not, and what ends the wait? The scheduler, automatic runs, pages and
--- alerts all call deadletters_decide. Its steps follow in order, and none changes the result of an earlier one.
+-- alerts all call deadletters_decide. Its steps follow in order, and only the pause changes the result of an earlier one.
 --
 -- The steps take these records:
---     p_letter: a row of the query in deadletters_decide, with the letter's restriction and its policy.
+--     p_letter: a row of the query in deadletters_decide, with the letter's restriction, policy and pause.
 --     p_run, p_gate: the results of deadletters_get_waiting_run and deadletters_get_gate (letter_runs.sql), or all NULL.
 --     p_schedule: the result of deadletters_get_schedule.
 --
@@ -33,6 +33,7 @@ BEGIN
          CROSS JOIN LATERAL deadletters_read_letter(requested.id, p_policies) l
          CROSS JOIN LATERAL deadletters_get_restriction(requested.id, p_now, p_policies)
          CROSS JOIN LATERAL deadletters_evaluate_policy(l.facts, p_policies)
+         CROSS JOIN LATERAL deadletters_get_recovery_pause(l.source_table)
     LOOP
         SELECT * INTO v_run FROM deadletters_get_waiting_run(v_letter.id, p_now) WHERE v_letter.is_waiting AND v_letter.has_item;
         SELECT * INTO v_gate FROM deadletters_get_gate(v_letter.group_id, v_letter.source_table, v_letter.id)
@@ -45,9 +46,10 @@ BEGIN
             deadletters_decide_by_restriction(v_letter),
             deadletters_decide_by_policy(v_letter, v_schedule, p_is_enabled),
             deadletters_decide_by_turn(v_letter, v_gate, v_schedule, p_is_enabled)) END;
-        may_send := decision = 'in_run' OR decision = 'scheduled' AND v_schedule.is_due;
         run_id := coalesce(v_run.run_id, CASE WHEN deadletters_is_at_gate(decision, v_schedule.is_due) THEN v_gate.run_id END);
         next_recovery_at := deadletters_get_next_check(v_letter, v_run, v_gate, v_schedule, decision, p_now, p_policies);
+        decision := coalesce(deadletters_decide_by_pause(v_letter, decision, next_recovery_at), decision);
+        may_send := decision = 'in_run' OR decision = 'scheduled' AND v_schedule.is_due;
         IF p_is_saving THEN
             changes := deadletters_get_changes(v_letter, v_schedule, decision, next_recovery_at);
         ELSE
@@ -117,8 +119,8 @@ BEGIN
                        CASE WHEN p_letter.is_automatic AND p_letter.is_policy_pending THEN v_first_delay_ends_at END);
     is_due := due_at <= p_now;
     sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
-    is_out_of_time := p_letter.due_since IS NOT NULL AND p_gate.is_paused IS NOT TRUE
-        AND greatest(due_at, p_now) >= greatest(p_letter.due_since, p_gate.interrupted_at) + {{max_wait}};
+    is_out_of_time := p_letter.due_since IS NOT NULL AND p_gate.is_paused IS NOT TRUE AND NOT p_letter.is_paused
+        AND greatest(due_at, p_now) >= greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
     is_unscheduled := p_letter.next_recovery_at IS NULL
         AND NOT (p_reschedule OR p_is_saving OR p_letter.is_simulated OR p_letter.is_policy_pending);
 END $$;
@@ -226,7 +228,17 @@ BEGIN
              WHERE (later.restriction IN ('in_flight', 'has_warnings', 'linked_task')) IS NOT TRUE);
 END $$;
 
--- Step 5a, when reading: returns who ends the wait, when, and under which policy.
+-- Step 5: while recovery is paused, a letter that would be sent without a person waits for the pause instead. It keeps its
+-- run and its time, and so carries on afterwards.
+CREATE FUNCTION deadletters_decide_by_pause(p_letter record, p_decision text, p_next_check timestamptz) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN CASE WHEN p_letter.is_paused AND NOT p_letter.is_simulated AND (
+                     p_decision IN ('scheduled', 'in_run', 'stream_blocked', 'duplicate')
+                     OR p_decision = 'in_flight' AND p_next_check IS NOT NULL) THEN 'recovery_paused' END;
+END $$;
+
+-- Step 6a, when reading: returns who ends the wait, when, and under which policy.
 CREATE FUNCTION deadletters_explain(
     p_letter record, p_run record, p_gate record, p_schedule record, p_decision text, p_is_scheduled boolean, p_now timestamptz
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
@@ -260,7 +272,7 @@ BEGIN
         'due_since', p_letter.due_since);
 END $$;
 
--- Step 5b, when saving: returns the values that a letter should have, or NULL if it has them.
+-- Step 6b, when saving: returns the values that a letter should have, or NULL if it has them.
 CREATE FUNCTION deadletters_get_changes(p_letter record, p_schedule record, p_decision text, p_next_check timestamptz)
 RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE

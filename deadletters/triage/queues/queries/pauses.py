@@ -35,6 +35,11 @@ def get_active(now: datetime) -> QuerySet[SourcePause]:
     return SourcePause.objects.filter(Q(until=None) | Q(until__gt=now))
 
 
+def get_kind(source: str, name: str) -> PauseKind:
+    """Return the kind of pause for a lane's name, or for the whole source if the name is empty."""
+    return LANE_KINDS[Source(source)] if name else PauseKind.SOURCE
+
+
 def is_paused(source: str, now: datetime) -> Q:
     """Return a condition that matches the source's paused messages."""
     active = get_active(now).filter(source=source)

@@ -1,0 +1,64 @@
+"""The endpoints for pauses, which are made for deploy scripts: a repeated request succeeds and changes nothing."""
+
+from typing import Any
+
+from django.utils.translation import gettext as _
+from rest_framework.request import Request
+
+from deadletters.api import bodies, shapes
+from deadletters.api.base import Endpoint, Operation
+from deadletters.base.exceptions import AlreadyPaused
+from deadletters.base.permissions import RECOVER, TRIAGE
+from deadletters.recovery import pausing
+from deadletters.reports.exports.pauses import MAX_PAUSES, PAUSE_CHANGE, QUEUES, RECOVERY_PAUSE_CHANGE, list_pauses
+from deadletters.triage.queues import pauses
+from deadletters.triage.queues.queries.pauses import get_kind
+from queues.store.controls import database_now
+
+JSON = dict[str, Any]
+
+
+class PauseList(Endpoint):
+    @Operation(id="list_pauses", response=shapes.PAUSE_LIST)
+    def get(self, _request: Request) -> JSON:
+        """List the active pauses of recovery and of the queues."""
+        rows = list_pauses(database_now())
+        return shapes.PAUSE_LIST.serialize(results=rows[:MAX_PAUSES], truncated=len(rows) > MAX_PAUSES)
+
+
+class RecoveryPause(Endpoint):
+    @Operation(id="pause_recovery", permissions=[RECOVER], body=bodies.RecoveryScope, response=RECOVERY_PAUSE_CHANGE)
+    def post(self, request: Request, data: JSON) -> JSON:
+        """Pause all recovery, and take back the queued recoveries. Every page shows the comment."""
+        return RECOVERY_PAUSE_CHANGE.serialize(pausing.pause(user=request.user, **data))
+
+
+class RecoveryResume(Endpoint):
+    @Operation(id="resume_recovery", permissions=[RECOVER], body=bodies.RecoveryScope, response=PAUSE_CHANGE)
+    def post(self, request: Request, data: JSON) -> JSON:
+        """End the pause of recovery that has the same sources."""
+        return PAUSE_CHANGE.serialize(pausing.resume(user=request.user, **data))
+
+
+class QueuePause(Endpoint):
+    @Operation(id="pause_queue", permissions=[TRIAGE], body=bodies.QueuePause, response=PAUSE_CHANGE)
+    def post(self, request: Request, data: JSON) -> JSON:
+        """Pause a queue, or one of its types, destinations or perspectives. An unknown name is invalid."""
+        source = QUEUES[data.pop("queue")]
+        try:
+            pauses.pause(user=request.user, source=source, kind=get_kind(source, data["value"]), **data)
+        except AlreadyPaused:
+            message = _("This is already paused. The existing pause was not changed.")
+            return PAUSE_CHANGE.serialize(is_changed=False, message=message)
+        return PAUSE_CHANGE.serialize(
+            is_changed=True, message=_("Paused. Messages that are being handled will finish.")
+        )
+
+
+class QueueResume(Endpoint):
+    @Operation(id="resume_queue", permissions=[TRIAGE], body=bodies.QueueScope, response=PAUSE_CHANGE)
+    def post(self, request: Request, data: JSON) -> JSON:
+        """End the pause that has the same queue and name."""
+        is_changed = pauses.resume_scope(user=request.user, source=QUEUES[data.pop("queue")], **data)
+        message = _("Resumed.") if is_changed else _("There is no such pause. Nothing was changed.")
+        return PAUSE_CHANGE.serialize(is_changed=is_changed, message=message)

@@ -1,0 +1,198 @@
+"""Pause and resume all recovery. `lifecycle/pauses.py` describes the rows.
+
+A pause takes back the recoveries that are still queued. Each then waits as an item of a run, so resuming only has to
+end the pause.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models.functions import Now
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
+from deadletters.base import permissions, wakeups
+from deadletters.base.exceptions import field_error
+from deadletters.base.filters import get_source_table
+from deadletters.base.filters.selection import MAX_SELECTED, Letters
+from deadletters.base.rights import describe_sources, get_allowed_sources
+from deadletters.lifecycle.pauses import ALL_SOURCES, get_paused_sources, get_recovery_pauses, lock_pauses
+from deadletters.lifecycle.rules import RECOVERING
+from deadletters.lifecycle.transitions import CANCEL_BATCH_ROWS, MAX_CANCELLED
+from deadletters.models import DeadLetter, RecoveryRun, RunKind
+from deadletters.recovery import services, snapshot, store
+from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.recovery.queries import runs
+from deadletters.triage.letters.queries.sources import check_source
+from deadletters.triage.queues.pauses import clean_reason
+from queues.core.sources import BROKER, INBOX
+from queues.db import fetch_all, uuid_array
+from queues.models import SourcePause
+from queues.models.controls import RECOVERY
+from queues.store.controls import database_now
+
+RUN_REASON = "Taken back when recovery was paused"
+
+
+@dataclass(frozen=True, kw_only=True)
+class TakenBack:
+    """What has become of the recoveries that were under way.
+
+    Attributes:
+        withdrawn: Those taken from their queues. `need_person` of them are not sent again by themselves.
+        too_late: Those that may still run.
+    """
+
+    withdrawn: int = 0
+    need_person: int = 0
+    too_late: int = 0
+
+    def describe(self) -> str:
+        """Return translated sentences with the counts that are not zero."""
+        sentences = (
+            (self.withdrawn - self.need_person, _("Taken back, to be sent when recovery is resumed: %(count)s.")),
+            (self.need_person, _("Taken back, but a person must recover them again: %(count)s.")),
+            (self.too_late, _("Too late to take back, and may still run: %(count)s.")),
+        )
+        return " ".join(text % {"count": f"{count:,}"} for count, text in sentences if count)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Result:
+    """The result of a pause or a resume. `is_changed` is false for a repeat, and `message` is meant for the user."""
+
+    is_changed: bool
+    message: str
+    taken_back: TakenBack = TakenBack()
+
+
+@transaction.atomic
+def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result:
+    """Send no letter of these sources until they are resumed. A pause that exists keeps its author and reason.
+
+    Args:
+        user: The acting user.
+        sources: Names as in the `source` filter. The default is all that the user may recover.
+        reason: Shown on every page.
+
+    Raises:
+        PermissionDenied: The user may not recover the letters of these sources.
+        ValidationError: A source is unknown.
+    """
+    actor, values = _authorize(user, sources)
+    for name in sources:
+        check_source(name)
+    lock_pauses()
+    added = values - set(get_recovery_pauses().values_list("value", flat=True))
+    fields = {"paused_by": actor.name, "paused_at": database_now(), "reason": clean_reason(reason), "until": None}
+    for value in added:
+        SourcePause.with_recovery.update_or_create(source=RECOVERY, kind=RECOVERY, value=value, defaults=fields)
+    taken_back = take_back_queued(values)
+    if added:
+        after = {"sources": _describe_for_audit(added), **vars(taken_back)}
+        log.record(actor=actor, action="pause_recovery", after=after, reason=reason)
+    text = _("Paused recovery for %(sources)s.") if added else _("Recovery was already paused for %(sources)s.")
+    message = f"{text % {'sources': describe(values)}} {taken_back.describe()}".strip()
+    return Result(is_changed=bool(added), message=message, taken_back=taken_back)
+
+
+@transaction.atomic
+def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result:
+    """End the pauses that `pause` makes with the same arguments. The message names any sources that stay paused.
+
+    Raises:
+        PermissionDenied: The user may not recover the letters of these sources.
+    """
+    actor, values = _authorize(user, sources)
+    lock_pauses()
+    pauses = get_recovery_pauses().filter(value__in=values)
+    if ended := set(pauses.values_list("value", flat=True)):
+        pauses.update(until=Now())
+        log.record(actor=actor, action="resume_recovery", after={"sources": _describe_for_audit(ended)}, reason=reason)
+        wakeups.wake_scheduler()
+        wakeups.wake_dispatcher()
+        message = _("Ended the pause of recovery for %(sources)s.") % {"sources": describe(ended)}
+    else:
+        message = _("There is no pause of recovery for %(sources)s.") % {"sources": describe(values)}
+    if remaining := set(get_recovery_pauses().values_list("value", flat=True)):
+        message += " " + _("Another pause still applies to %(sources)s.") % {"sources": describe(remaining)}
+    return Result(is_changed=bool(ended), message=message)
+
+
+def describe(values: Collection[str]) -> str:
+    """Name the sources of pauses, masked."""
+    return _("all sources") if ALL_SOURCES in values else describe_sources(values)
+
+
+def _describe_for_audit(values: Collection[str]) -> str:
+    return "all sources" if ALL_SOURCES in values else ", ".join(sorted(values))  # Not translated, and complete.
+
+
+def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
+    """Check the permission, and return the actor and the `value` of each row that the request is about."""
+    if not names:
+        actor = authorize_ignoring_limits(user, permissions.RECOVER)
+        allowed = get_allowed_sources(user, permissions.RECOVER).names
+        return actor, {ALL_SOURCES} if allowed is None else set(allowed) - {ALL_SOURCES}
+    tables = {get_source_table(name) or "" for name in names}
+    actor = authorize(user, permissions.RECOVER, sources=tables)
+    if "" in tables:
+        raise field_error("sources", _("must each name one source"))
+    return actor, tables | {BROKER} if INBOX in tables else tables  # A broker's letter is recovered into the inbox.
+
+
+def take_back_queued(sources: Collection[str] = (ALL_SOURCES,)) -> TakenBack:
+    """Take back up to `MAX_CANCELLED` paused recoveries of these sources. The sweep repeats this for any others."""
+    if not (paused := get_paused_sources()):
+        return TakenBack()
+    recovering = DeadLetter.objects.filter(paused.as_filter(), recovery_status=RECOVERING)
+    if ALL_SOURCES not in sources:
+        recovering = recovering.filter(source_table__in=sources)
+    queued = recovering.filter(redelivered_at=None).order_by("-last_recovery_at")
+    withdrawn, need_person = _take_back(list(queued.values_list("pk", flat=True)[:MAX_CANCELLED]))
+    return TakenBack(withdrawn=withdrawn, need_person=need_person, too_late=recovering.count())
+
+
+def take_back_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
+    """Handle `recoveries_returned`, so that a recovery that was too late for a pause gets no further attempt."""
+    _take_back(letter_ids)
+
+
+def _take_back(letter_ids: Sequence[UUID]) -> tuple[int, int]:
+    """Take back those of the recoveries that are paused and queued. Return their number, and how many need a person."""
+    rows = []
+    for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
+        batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
+        rows += fetch_all("SELECT * FROM deadletters_take_back_paused(%s::uuid[])", [batch])
+    waiting = sum(row.is_in_run for row in rows)
+    without_run = defaultdict(list)
+    for row in rows:
+        if not row.is_in_run and not row.has_call_choice:  # Such a letter has got back the hold of its refusal.
+            without_run[row.actor, row.source, row.is_due].append(row.dead_letter_id)
+    for (actor, _source, is_due), ids in without_run.items():
+        for start in range(0, len(ids), MAX_SELECTED):
+            waiting += _start_run(ids[start : start + MAX_SELECTED], Actor(name=actor), ignore_eta=is_due)
+    return len(rows), len(rows) - waiting
+
+
+def _start_run(letter_ids: Sequence[UUID], actor: Actor, *, ignore_eta: bool) -> int:
+    """Start a run that queues the letters again as they were, unless they change. Return how many wait in it."""
+    plan = Plan(
+        canary=0,
+        ramp=0,
+        stop_failures=None,
+        include_held=True,
+        duplicates=Duplicates.CONCURRENT.value,
+        ignore_eta=ignore_eta,
+    )
+    scope = Letters(ids=letter_ids)
+    run_id = services.start_automatic(kind=RunKind.MANUAL, scope=scope, plan=plan, by=actor, reason=RUN_REASON)
+    assert run_id is not None  # Only build retries can be duplicates.
+    store.update_run(run_id, confirmed_at=Now())
+    snapshot.take_snapshot(RecoveryRun.objects.get(pk=run_id))  # At once, so that it notices any later hold.
+    return runs.count_waiting(run_id)

@@ -1,0 +1,42 @@
+"""Pauses of queues and of recovery, as the API and the command line show them."""
+
+from datetime import datetime
+
+from deadletters.lifecycle.pauses import get_recovery_pauses
+from deadletters.reports.shapes import Boolean, Choice, Integer, Masked, Shape, Text, Time
+from deadletters.triage.queues.queries.pauses import get_active
+from queues.core.sources import SHORT_NAMES
+from queues.models import SourcePause
+from queues.models.controls import RECOVERY
+
+MAX_PAUSES = 1_000
+QUEUES = {name: source for source, name in SHORT_NAMES.items()}
+
+PAUSE = Shape(
+    "Pause",
+    target=Choice({**QUEUES, RECOVERY: RECOVERY}, "source"),
+    name=Masked(
+        lambda pause: SHORT_NAMES.get(pause.value, pause.value) if pause.source == RECOVERY else pause.value,
+        help_text="The type, destination or perspective or, for recovery, the source. Empty for all.",
+    ),
+    paused_by=Masked(),
+    paused_at=Time(),
+    until=Time(null=True),
+    comment=Masked("reason"),
+)
+PAUSE_CHANGE = Shape(
+    "PauseChange", changed=Boolean("is_changed", help_text="False for a repeat."), detail=Text("message")
+)
+RECOVERY_PAUSE_CHANGE = Shape(
+    "RecoveryPauseChange",
+    **PAUSE_CHANGE.fields,
+    withdrawn=Integer("taken_back.withdrawn", help_text="Recoveries that were taken from their queues."),
+    need_person=Integer("taken_back.need_person", help_text="Those of them that are not sent again by themselves."),
+    too_late=Integer("taken_back.too_late", help_text="Recoveries that may still run."),
+)
+
+
+def list_pauses(now: datetime) -> list[SourcePause]:
+    """Return up to `MAX_PAUSES` + 1 active pauses: those of recovery, and then the newest of the queues."""
+    of_queues = get_active(now).order_by("-paused_at", "-id")
+    return [*get_recovery_pauses()[:MAX_PAUSES], *of_queues[: MAX_PAUSES + 1]][: MAX_PAUSES + 1]
