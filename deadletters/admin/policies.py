@@ -112,7 +112,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
 class PauseForm(OptimisticLockForm):
     allow_unknown = forms.BooleanField(
-        label="Pause even if the name is unknown",
+        label="Pause even if unknown",
         help_text="For example, before the deploy that adds it.",
         required=False,
     )

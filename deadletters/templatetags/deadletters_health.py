@@ -1,6 +1,6 @@
 """Template tags that keep a page from looking healthy while periodic work is overdue or recovery is paused."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from django import template
@@ -65,12 +65,18 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 def pause_recovery_button(context: Any) -> dict[str, Any]:
     """Offer to pause the sources that the user may recover, unless they are all paused."""
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
+    if is_recovery_paused(context, allowed.names):
+        return {}
+    values = {ALL_SOURCES} if allowed.names is None else allowed.names
+    return {"form": PauseRecoveryForm(), "sources": pausing.describe(values), "csrf_token": context.get("csrf_token")}
+
+
+@register.simple_tag(takes_context=True)
+def is_recovery_paused(context: Any, sources: Iterable[str] | None) -> bool:
+    """Return True if recovery is paused for each of the sources. None stands for every source."""
     health = _load_health(context["request"]).value
     paused = {row.value for rows in (health.recovery_pauses if health else ()) for row in rows}
-    values = {ALL_SOURCES} if allowed.names is None else allowed.names
-    if ALL_SOURCES in paused or values <= paused:
-        return {}
-    return {"form": PauseRecoveryForm(), "sources": pausing.describe(values), "csrf_token": context.get("csrf_token")}
+    return ALL_SOURCES in paused or (sources is not None and paused.issuperset(sources))
 
 
 def _load_health(request: HttpRequest) -> Section[Health]:

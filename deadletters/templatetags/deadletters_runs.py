@@ -10,10 +10,11 @@ from django.utils.translation import gettext as _
 from deadletters.base.filters.selection import get_scope_fingerprint
 from deadletters.base.labels import MAX_NAME
 from deadletters.common.text import escape_controls, truncate
-from deadletters.models import FailureGroup, ItemState, RecoveryRun
+from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunState
 from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import masked, shorten
+from deadletters.templatetags.deadletters_health import is_recovery_paused
 from deadletters.triage.letters.descriptions import group_title
 
 register = template.Library()
@@ -35,9 +36,11 @@ _ITEM_ICONS = {
 _RUN_ICONS = {"ready": "clock", "paused": "pause", "stopped": "stop", "finished": "state-recovered"}
 
 
-@register.inclusion_tag("deadletters/components/state_chip.html")
-def run_state(run: RecoveryRun) -> dict[str, Any]:
+@register.inclusion_tag("deadletters/components/state_chip.html", takes_context=True)
+def run_state(context: Any, run: RecoveryRun) -> dict[str, Any]:
     """Render the state of a run."""
+    if run.state == RunState.RUNNING and not run.stop_reason and is_recovery_paused(context, run.sources):
+        return {"css_class": "run-paused", "icon_name": "pause", "label": _("Recovery paused")}
     icon_name = _RUN_ICONS.get(run.state, "state-recovering")
     return {"css_class": f"run-{run.state}", "icon_name": icon_name, "label": run.get_state_display()}
 

@@ -37,7 +37,7 @@ def test_paused_inbox_waits_until_resumed(open_page, handled):
     assert handled == [1]
 
 
-def test_pause_form_stays_open_after_an_error(open_page):
+def test_pause_form_stays_open_after_an_error(open_page, handled):
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", "/queues/")
     submit = page.get_by_role("button", name="Pause", exact=True)

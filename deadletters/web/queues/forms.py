@@ -36,7 +36,7 @@ class PauseForm(ActionForm):
         required=False,
     )
     allow_unknown = forms.BooleanField(
-        label=_("Pause even if the name is unknown"),
+        label=_("Pause even if unknown"),
         help_text=_("For example, before the deploy that adds it."),
         required=False,
     )

@@ -34,7 +34,7 @@ from deadletters.recovery import patching, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
-from deadletters.recovery.waits import get_wait
+from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.recovery.window import FAILED
 from deadletters.triage.groups.queries import filter_objects, lookup
 from deadletters.triage.letters.queries import listing, timeline
@@ -323,7 +323,8 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
     context |= _get_results_context(run, progress, now)
     if run.offers_policy:
         context["policy_url"] = _get_policy_url(request, run)
-    if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
+    is_stalled = status["is_build_missing"] or (status["wait"] and status["wait"].kind == WaitKind.RECOVERY_PAUSED)
+    if run.started_at and not is_stalled and (progress.waiting or not status["wait"]):
         elapsed = (now - (run.opened_at or run.started_at)).total_seconds()
         context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
     if not progress.is_active and (count := runs.count_new_matches(run)):

@@ -197,6 +197,8 @@ def test_api_operation_needs_its_permission_for_the_source():
         ("run_list", "POST"): ("runs/", {"filter": {"status": "open"}}),
         ("run_end_wait", "POST"): (f"runs/{run.pk}/end-wait/", {}),
         **{(f"run_{verb}", "POST"): (f"runs/{run.pk}/{verb}/", {}) for verb in ("start", "pause", "resume", "stop")},
+        **{(f"recovery_{verb}", "POST"): (f"recovery/{verb}/", {"sources": ["inbox"]}) for verb in ("pause", "resume")},
+        **{(f"queue_{verb}", "POST"): (f"queues/{verb}/", {"queue": "inbox"}) for verb in ("pause", "resume")},
         ("source_letters", "POST"): ("sources/shop/letters/", {"type": "Pay", "id": "1", "payload": {}}),
     }
     api, before = APIClient(None), table_checksums()
@@ -539,7 +541,7 @@ def test_recovery_in_the_outbox_belongs_to_the_source_of_its_letter(stranger, vi
 
     for action in (
         lambda user: message_services.stop(source=OUTBOX, message_id=message_id, user=user),
-        lambda user: pauses.pause(**lane, user=user),
+        lambda user: pauses.pause(**lane, user=user, allow_unknown=True),
     ):
         with pytest.raises(SourceDenied):
             action(outbox_user)

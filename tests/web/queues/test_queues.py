@@ -100,7 +100,8 @@ def test_summary_warns_until_a_worker_handles_the_due_messages(page):
     ],
 )
 def test_pause_and_resume(page, woken, scope, value, stored):
-    response = page.post(get_url("pause_create"), {"scope": scope, "value": value, "reason": "<outage>"}, follow=True)
+    data = {"scope": scope, "value": value, "reason": "<outage>", "allow_unknown": "on"}
+    response = page.post(get_url("pause_create"), data, follow=True)
 
     assert SourcePause.objects.values_list("source", "kind", "value").get() == stored
     row = select_one(response, ".queue-pause")

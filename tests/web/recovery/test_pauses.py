@@ -8,7 +8,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.lifecycle.pauses import get_paused_sources
-from deadletters.models import OperatorAction, SourceLimit
+from deadletters.models import OperatorAction, RunState, SourceLimit
 from deadletters.models.sources import TaskCount
 from deadletters.recovery import pausing
 from deadletters.triage.queues.queries import pauses as pause_queries
@@ -17,7 +17,7 @@ from queues.core.sources import BROKER, INBOX, OUTBOX
 from queues.models import SourcePause
 from tests.support import shell
 from tests.support.api import APIClient, get_invalid_fields
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import get_form_data, get_text, select
 from tests.support.html import get_invalid_fields as get_invalid_inputs
 from tests.support.letter_page import get_hidden_fields
@@ -76,6 +76,15 @@ def test_notice_lets_only_an_operator_resume(page, signed_in, viewer, operator):
 
     assert not select(page.get("/letters/"), ".recovery-pause")
     assert get_actions() == ["pause_recovery", "resume_recovery"]
+
+
+def test_running_run_is_shown_as_paused(page, operator):
+    run = create_run([create_letter()], state=RunState.RUNNING, started_at=timezone.now())
+
+    pausing.pause(user=operator)
+
+    assert select(page.get("/runs/"), ".chip.run-paused")
+    assert select(page.get(run.get_absolute_url()), ".chip.run-paused")
 
 
 def test_limited_user_pauses_exactly_their_sources(signed_in, member):
