@@ -228,7 +228,7 @@ def test_single_recovery_is_refused(shop, operator):
     assert get_decision(letter).needs_person
 
 
-@pytest.mark.parametrize("sender", [by_policy, by_deploy, by_run, by_retry_now])
+@pytest.mark.parametrize("sender", [by_policy, by_deploy, by_run, by_retry_now, by_ended_run])
 @pytest.mark.parametrize(("action", "status"), [("hold", HELD), ("give_up", GIVEN_UP)])
 def test_letter_that_is_set_aside_during_the_pause_is_not_sent(shop, operator, sender, action, status):
     letter = queue_recovery(sender, shop, operator)
