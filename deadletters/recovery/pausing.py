@@ -15,12 +15,13 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
+from deadletters.audit.log import Actor, authorize
 from deadletters.base import permissions, wakeups
 from deadletters.base.exceptions import field_error
 from deadletters.base.filters import get_source_table
 from deadletters.base.filters.selection import MAX_SELECTED, Letters
 from deadletters.base.rights import describe_sources, get_allowed_sources
+from deadletters.common.text import make_storable
 from deadletters.lifecycle.pauses import ALL_SOURCES, get_paused_sources, get_recovery_pauses, lock_pauses
 from deadletters.lifecycle.rules import RECOVERING
 from deadletters.lifecycle.transitions import CANCEL_BATCH_ROWS, MAX_CANCELLED
@@ -136,12 +137,11 @@ def _describe_for_audit(values: Collection[str]) -> str:
 def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
     """Check the permission, and return the actor and the `value` of each row that the request is about."""
     if not names:
-        actor = authorize_ignoring_limits(user, permissions.RECOVER)
-        allowed = get_allowed_sources(user, permissions.RECOVER).names
-        return actor, {ALL_SOURCES} if allowed is None else set(allowed) - {ALL_SOURCES}
+        own = set(get_allowed_sources(user, permissions.RECOVER).names or ()) - {ALL_SOURCES}
+        return authorize(user, permissions.RECOVER, sources=own or None), own or {ALL_SOURCES}
     tables = {get_source_table(name) or "" for name in names}
     actor = authorize(user, permissions.RECOVER, sources=tables)
-    if "" in tables:
+    if "" in tables or any(table != make_storable(table) for table in tables):
         raise field_error("sources", _("must each name one source"))
     return actor, tables | {BROKER} if INBOX in tables else tables  # A broker's letter is recovered into the inbox.
 

@@ -65,7 +65,7 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 def pause_recovery_button(context: Any) -> dict[str, Any]:
     """Offer to pause the sources that the user may recover, unless they are all paused."""
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
-    if is_recovery_paused(context, allowed.names):
+    if not allowed or is_recovery_paused(context, allowed.names):
         return {}
     values = {ALL_SOURCES} if allowed.names is None else allowed.names
     return {"form": PauseRecoveryForm(), "sources": pausing.describe(values), "csrf_token": context.get("csrf_token")}

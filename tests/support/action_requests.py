@@ -7,6 +7,7 @@ from uuid import uuid4
 
 from deadletters.base.digests import get_digest, get_sort_salt
 from deadletters.connectors.remote.tokens import issue_token
+from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -16,6 +17,7 @@ from deadletters.models import (
     SavedView,
     SourceToken,
 )
+from deadletters.recovery import pausing
 from deadletters.triage.groups import rollup
 from queues.models import Destination, Perspective, Stream
 from tests.support.factories import NOON, create_letter, create_run
@@ -92,9 +94,9 @@ def run_pause_request(page, letter):
     return get_url("run_action"), {"action": "pause"}
 
 
-def recovery_resume_request(page, _letter):
-    page.post("/runs/pause")
-    return "/runs/resume", {}
+def recovery_resume_request(_page, _letter):
+    pausing.pause(user=SystemUser(), sources=["inbox"])
+    return "/runs/resume", {"source": "inbox"}
 
 
 def stream_request(_page, letter):

@@ -164,10 +164,10 @@ def test_long_values_are_truncated(page):
     "values", [None, [1], {"source": [], "plan": 1, "letters": "x", "state": {}, "muted_until": 1}]
 )
 def test_unexpected_json_shapes_render(admin_client, values):
-    for code in ACTIONS:
-        create_action(action=code, before=values, after=values, message_id=uuid4())
+    for codes in (list(ACTIONS)[:100], list(ACTIONS)[100:]):  # A page has at most 100 entries, the newest first.
+        entries = [create_action(action=code, before=values, after=values, message_id=uuid4()) for code in codes]
 
-    assert len(get_entry_ids(admin_client.get(URL, {"size": 100}))) == len(ACTIONS)
+        assert set(get_entry_ids(admin_client.get(URL, {"size": 100}))) >= {entry.pk for entry in entries}
 
 
 def test_purged_letter_is_shown_by_id(page):

@@ -56,7 +56,6 @@ OPTIONAL_FIELDS = {
     "run_action": ["reason"],
     "pause_create": list(PauseForm.base_fields),
     "pause_delete": ["reason"],
-    "recovery_resume": ["source"],
     "stream_unblock": ["reason"],
 }
 FILTERS = {

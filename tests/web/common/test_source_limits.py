@@ -152,7 +152,7 @@ def test_limit_without_sources_allows_none(stranger):
 
 
 # `test_audited.py` checks that REQUEST_BUILDERS has every URL that changes anything.
-WITHOUT_SOURCES = {"saved_view_create", "saved_view_update"}
+WITHOUT_SOURCES = {"saved_view_create", "saved_view_update", "recovery_pause"}  # A pause covers the user's own.
 NEED_EVERY_SOURCE = {"subject_erase", "source_add"}
 
 

@@ -93,6 +93,12 @@ def test_limited_user_pauses_exactly_their_sources(signed_in, member):
     assert get_paused_sources().names == {INBOX, BROKER}
 
 
+def test_user_who_is_limited_to_no_source_cannot_pause(signed_in, member):
+    SourceLimit.objects.update(sources=[])
+
+    assert signed_in(member).post(get_url("recovery_pause")).status_code == 403
+
+
 def test_limited_user_resumes_only_their_sources(signed_in, member, operator):
     client = signed_in(member)
     pausing.pause(user=operator, sources=["inbox", "outbox"])
