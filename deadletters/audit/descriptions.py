@@ -175,6 +175,9 @@ _FIELD_LABELS = {
     "max_recoveries": gettext_lazy("limit"),
     "retries_after_deploy": gettext_lazy("retry after a deploy"),
     "first_delay_seconds": gettext_lazy("first delay (seconds)"),
+    "sources": gettext_lazy("sources"),
+    "too_late": gettext_lazy("too late"),
+    "need_person": gettext_lazy("left to a person"),
     "above": gettext_lazy("above"),
     "below": gettext_lazy("below"),
     "suffix": gettext_lazy("end of the token"),
@@ -290,6 +293,8 @@ def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str
         values[name] = get_label(values[name])
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
+    if values["sources"] == "*":
+        values["sources"] = _("all sources")
     return values
 
 

@@ -131,7 +131,7 @@ def describe(values: Collection[str]) -> str:
 
 
 def _describe_for_audit(values: Collection[str]) -> str:
-    return "all sources" if ALL_SOURCES in values else ", ".join(sorted(values))  # Not translated, and complete.
+    return "*" if ALL_SOURCES in values else ", ".join(sorted(values))  # Not translated, and complete.
 
 
 def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:

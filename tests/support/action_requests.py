@@ -7,7 +7,6 @@ from uuid import uuid4
 
 from deadletters.base.digests import get_digest, get_sort_salt
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -20,7 +19,7 @@ from deadletters.models import (
 from deadletters.recovery import pausing
 from deadletters.triage.groups import rollup
 from queues.models import Destination, Perspective, Stream
-from tests.support.factories import NOON, create_letter, create_run
+from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.html import get_form_data, select_one
 from tests.support.letter_page import get_hidden_fields
 from tests.support.urls import get_url
@@ -95,8 +94,9 @@ def run_pause_request(page, letter):
 
 
 def recovery_resume_request(_page, _letter):
-    pausing.pause(user=SystemUser(), sources=["inbox"])
-    return "/runs/resume", {"source": "inbox"}
+    RemoteSource.objects.create(name="billing")
+    pausing.pause(user=create_user("vera", "Operators"), sources=["billing"])
+    return "/runs/resume", {"source": "billing"}
 
 
 def stream_request(_page, letter):
