@@ -182,6 +182,8 @@ class TriageAdmin(ReadOnlyAdmin):
         if cancellation := changes.cancellation:
             level = messages.WARNING if cancellation.too_late else messages.INFO
             self.message_user(request, cancellation.describe(), level)
+        if changes.released:
+            self.message_user(request, changes.released.describe(), messages.WARNING)
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         try:

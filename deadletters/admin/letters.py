@@ -8,6 +8,7 @@ from django import forms
 from django.contrib import admin
 from django.db.models import BLANK_CHOICE_DASH, QuerySet
 from django.http import HttpRequest
+from django.template.loader import render_to_string
 
 from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
@@ -27,6 +28,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.queries.rows import load_error_lines
 from deadletters.triage.letters.services import ChangeSet, change_letter
 from queues.admin.base import MAX_LINE, masked, table
@@ -118,6 +120,10 @@ class DeadLetterAdmin(TriageAdmin):
         ]
         field = deepcopy(form_class.base_fields["action"])  # Declared fields are shared between requests.
         field.widget.choices = [*BLANK_CHOICE_DASH, *choices]
+        if "give_up" in dict(choices):
+            released = find_released_messages(DeadLetter.objects.filter(pk=obj.pk))
+            context = {"released": released, "condition": "If you give up:"}
+            field.help_text += render_to_string("deadletters/components/released_messages.html", context)
         form_class.base_fields["action"] = field
         return form_class
 

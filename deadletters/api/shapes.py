@@ -7,6 +7,7 @@ from django import forms
 from deadletters.api.bodies import get_field_name
 from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.reports.exports import audit, letters, pauses, records
+from deadletters.reports.released import RELEASED
 from deadletters.reports.shapes import Boolean, Choice, Field, Id, Integer, List, Masked, Nested, Shape, Text, Time
 from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries.detail import get_call_choices
@@ -81,7 +82,12 @@ CANCELLATION = Shape(
     too_late=Integer(lambda result: len(result.too_late), help_text="Cancelled recoveries that may still run."),
     has_more=Boolean(help_text="More recoveries remain. Stop a run again; a group's hold continues by itself."),
 )
-TRIAGE_OUTCOME = Shape("TriageOutcome", **OUTCOME.fields, **CANCELLATION.fields)
+TRIAGE_OUTCOME = Shape(
+    "TriageOutcome",
+    **OUTCOME.fields,
+    **CANCELLATION.fields,
+    released=Nested(RELEASED, null=True, help_text="The queued messages that run because the letter was given up."),
+)
 TRIAGED_GROUP = Shape("TriagedGroup", **records.GROUP.fields, **CANCELLATION.fields)
 STOPPED_RUN = Shape("StoppedRun", **records.RUN_STATUS.fields, **CANCELLATION.fields)
 REPORT_OUTCOME = Shape(

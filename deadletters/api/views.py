@@ -123,7 +123,9 @@ class LetterDetail(Endpoint):
             row_version=version,
         )
         outcome = "changed" if changes else "unchanged"
-        return shapes.TRIAGE_OUTCOME.serialize(changes.cancellation, dead_letter_id=dead_letter_id, outcome=outcome)
+        return shapes.TRIAGE_OUTCOME.serialize(
+            changes.cancellation, dead_letter_id=dead_letter_id, outcome=outcome, released=changes.released
+        )
 
 
 class LetterRecover(Endpoint):

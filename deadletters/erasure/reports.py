@@ -1,7 +1,7 @@
 """What an erasure will do or has done, and what it has kept. A report never contains the subject's ID."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from django.contrib.postgres.aggregates import ArrayAgg
@@ -14,7 +14,9 @@ from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
 from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, LegalHold, OperatorAction, RecoveryStatus
 from deadletters.models.activity import NAME_PREFIX
+from deadletters.reports.released import RELEASED
 from deadletters.reports.shapes import Choice, Dict, Id, Integer, List, Nested, Shape, Text
+from deadletters.triage.letters.queries.released import ReleasedMessages, find_released_messages
 from queues.masking.text import mask_subject, mask_text
 from queues.models import Stream, StreamBlock
 
@@ -104,6 +106,7 @@ ERASURE = Shape(
     copies=Dict(Integer(), help_text="The erased copies. Empty without the reveal permission."),
     kept=List(Nested(_KEPT), help_text="Empty while the erasure is running."),
     other_subjects=List(Nested(_OTHER_SUBJECT), help_text="In a preview, up to 20 subjects that lose the letters too."),
+    released=Nested(RELEASED, null=True, help_text="In a preview, the messages that `unblock_streams` lets run."),
 )
 
 
@@ -128,6 +131,7 @@ class ErasureReport:
     copies: Mapping[str, int] = field(default_factory=dict)
     kept: Sequence[Kept] = ()
     other_subjects: Sequence[Mapping[str, Any]] = ()
+    released: ReleasedMessages | None = None
 
     @property
     def labelled_copies(self) -> list[tuple[Any, int]]:
@@ -170,6 +174,15 @@ def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict
         {"type": mask_text(subject_type), "id": mentions.redact(mask_subject(subject_type, subject_id)), "letters": n}
         for subject_type, subject_id, n in counts[:MAX_OTHER_SUBJECTS]
     ]
+
+
+def find_released(letters: QuerySet[DeadLetter], mentions: Mentions) -> ReleasedMessages | None:
+    """Return the messages that run if the erasure unblocks streams. A stream that has the subject's ID is not named."""
+    released = find_released_messages(classify(letters, unblock_streams=True).filter(code="purgeable"))
+    if released is None:
+        return None
+    streams = [stream for stream in released.streams if mentions.id.lower() != str(stream.stream_id)]
+    return replace(released, streams=streams)
 
 
 def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:

@@ -60,6 +60,7 @@ def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_st
     return ErasureReport(
         state="preview",
         other_subjects=reports.list_other_subjects(letters, mentions),
+        released=reports.find_released(select_letters(subject_type, subject_id), mentions),
         letters=sum(group.count or 0 for group in groups if group.code == "purgeable"),
         remaining_letters=sum(group.count or 0 for group in kept),
         kept=[

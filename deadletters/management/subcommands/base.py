@@ -14,6 +14,8 @@ from django.core.management.base import CommandError, OutputWrapper
 
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls
+from deadletters.reports.released import RELEASED
+from deadletters.triage.letters.queries.released import ReleasedMessages
 
 SUCCESS = 0
 FAILURE = 1
@@ -59,8 +61,11 @@ class Context:
         """The user named by `--as`, or a `SystemUser`. Raises UsageError if the user is unknown or inactive."""
         return get_active_user(self.options.as_user) if self.options.as_user else SystemUser()
 
-    def write_result(self, data: Mapping[str, Any], text: str) -> None:
-        """Write one result to stdout: `data` as a line of JSON with `--json`, otherwise `text`."""
+    def write_result(self, data: Mapping[str, Any], text: str, released: ReleasedMessages | None = None) -> None:
+        """Write one result to stdout: `data` as a line of JSON with `--json`, otherwise `text`. Both get `released`."""
+        if released:
+            data = {**data, "released": RELEASED.serialize(released)}
+            text = f"{text}\n{released.describe_with_urls()}"
         self.stdout.write(dump_json(data) if self.options.json else escape_controls(text))
 
     def write_message(self, text: str) -> None:

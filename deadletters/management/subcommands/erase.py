@@ -63,6 +63,8 @@ def _describe(report: ErasureReport) -> Iterator[str]:
     yield f"{verb} {report.letters:,} dead letter{pluralize(report.letters)} and the copies of their contents."
     for label, count in report.labelled_copies:
         yield f"{count:>9,}  {label}"
+    if report.released:
+        yield from f"With --unblock-streams, {report.released.describe_with_urls()}".splitlines()
     if report.other_subjects:
         yield "Other subjects also lose these letters, including:"
     for other in report.other_subjects:

@@ -1,14 +1,16 @@
 """The `purge` subcommand."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from django.db.models import QuerySet
 from django.template.defaultfilters import pluralize
 
 from deadletters.audit.log import authorize_ignoring_limits, authorize_selection
 from deadletters.base import permissions
 from deadletters.base.filters.fields import TimeField
 from deadletters.base.rights import describe_sources, get_allowed_sources
+from deadletters.erasure.reports import classify
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     add_comment_option,
@@ -17,6 +19,7 @@ from deadletters.management.subcommands.options import (
 )
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.released import ReleasedMessages, find_released_messages
 from deadletters.triage.letters.services.purge import (
     MAX_PURGED,
     PurgeResult,
@@ -72,6 +75,7 @@ def handle_purge(context: Context) -> int:
     if skipped:
         limit = describe_sources(sources.names or ())
         context.write_message(f"Leaving out {skipped:,}, because your permission is limited to: {limit}.")
+    released = _announce_released(context, selection)
     context.confirm(f"Permanently delete {count:,} dead letter{pluralize(count)}?")
 
     purged = 0
@@ -80,5 +84,16 @@ def handle_purge(context: Context) -> int:
         skipped += len(result.skipped)
         for letter_id, reason in result.skipped.items():
             context.write_message(f"{letter_id}  {reason}")
-    context.write_result({"purged": purged, "skipped": skipped}, f"{purged:,} purged, {skipped:,} skipped.")
+    context.write_result({"purged": purged, "skipped": skipped}, f"{purged:,} purged, {skipped:,} skipped.", released)
     return FAILURE if skipped else SUCCESS
+
+
+def _announce_released(context: Context, selection: Sequence[QuerySet[DeadLetter]]) -> ReleasedMessages | None:
+    """Name and return the queued messages that the purge will let run."""
+    if not context.options.unblock_streams:
+        return None
+    is_allowed = get_allowed_sources(context.user, permissions.PURGE).as_filter()
+    purgeable = [classify(letters, unblock_streams=True).filter(is_allowed, code="purgeable") for letters in selection]
+    if released := find_released_messages(*purgeable):
+        context.write_message(released.describe_with_urls())
+    return released

@@ -71,7 +71,7 @@ def handle_action(context: Context, *, action: str) -> int:
             success, message = False, "not found"
         result = {"dead_letter_id": str(letter_id), "success": success, "message": message}
         text = f"{letter_id}  {message}  {changed.cancellation.describe()}".rstrip()
-        context.write_result({**result, **changed.cancellation.as_json()}, text)
+        context.write_result({**result, **changed.cancellation.as_json()}, text, changed.released)
         if not success:
             exit_code = FAILURE
     return exit_code
@@ -103,7 +103,8 @@ def handle_triage(context: Context) -> int:
     before, after = changed.as_json()
     summary = ", ".join(_describe_change(name, before[name], after[name]) for name in after)
     text = f"{summary}\n{changed.cancellation.describe()}".strip()
-    context.write_result({"before": before, "after": after, **changed.cancellation.as_json()}, text or "No changes.")
+    result = {"before": before, "after": after, **changed.cancellation.as_json()}
+    context.write_result(result, text or "No changes.", changed.released)
     return SUCCESS
 
 

@@ -102,6 +102,10 @@ class Action:
     def cancels_recovery(self) -> bool:
         return RECOVERING in self.statuses and cancels_recovery(self.values)
 
+    @property
+    def unblocks_stream(self) -> bool:
+        return self.values.get("recovery_status") == GIVEN_UP
+
     def applies_to(self, letter: DeadLetter) -> bool:
         """Return True if the action is allowed, and the letter does not already have its `values`."""
         if letter.recovery_status == RECOVERING and self.cancels_recovery:

@@ -27,6 +27,7 @@ from deadletters.triage.letters.actions import ACTIONS, Action
 from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries.detail import get_last_actor
 from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.tasks import describe_task
 from deadletters.web.common.forms import ActionForm, NoteCheckingForm, SeenField
 from queues.masking.text import mask_text
@@ -139,7 +140,7 @@ class RecoverForm(SendingForm):
 
 
 class TriageActionForm(LetterActionForm):
-    """Any triage action. Fields start with the letter's values."""
+    """Any triage action. Fields start with the letter's values. A change in the `released` types is a conflict."""
 
     decision = forms.CharField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()
@@ -150,6 +151,10 @@ class TriageActionForm(LetterActionForm):
         super().__init__(letter, data, initial=initial, auto_id=f"{action.name}_%s")
         self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
         self.fields["reason"].required = action.needs_reason
+        letters = DeadLetter.objects.filter(pk=letter.pk)
+        self.released = find_released_messages(letters) if action.unblocks_stream and letter.stream_id else None
+        if self.released:
+            self.initial["digest"] = get_digest([self.initial["digest"], self.released.type_names])
 
     @property
     def url(self) -> str:

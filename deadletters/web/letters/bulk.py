@@ -18,6 +18,7 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters.audit.descriptions import FieldChange
 from deadletters.audit.log import authorize_selection
+from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import error_message
 from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.base.filters import AuditFilter
@@ -30,6 +31,7 @@ from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, TRIAGE_PERMISSIONS, Action
 from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.queries.rows import get_newest_rows
 from deadletters.triage.letters.services import bulk
 from deadletters.web.common.decorators import require_permission
@@ -102,6 +104,12 @@ class ConfirmationForm(ActionForm):
     def __init__(self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter]) -> None:
         self.applicable = sum(map(action.applies_to, letters))
         super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
+        self.released = None
+        if action.unblocks_stream:
+            ids = [letter.pk for letter in letters if action.applies_to(letter)]
+            self.released = find_released_messages(DeadLetter.objects.filter(pk__in=ids))
+        if self.released:
+            self.initial["digest"] = get_digest([self.initial["digest"], self.released.type_names])
         self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
         self.fields["reason"].required = action.needs_reason
         del self.fields["reason" if action.name == "note" else "text"]

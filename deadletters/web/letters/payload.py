@@ -20,6 +20,7 @@ from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.queries import versions
+from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.services import edit as editing
 from deadletters.web.common.cli_hints import build_command
 from deadletters.web.common.decorators import require_permission
@@ -166,6 +167,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         "form": form,
         "error_line": mask_error_line(letter.error_text or ""),
         "note_count": letter.notes.count(),
+        "released": find_released_messages(DeadLetter.objects.filter(pk=letter.pk)),
     }
     return render(request, "deadletters/letters/purge.html", context, status=form.status_code)
 

@@ -10,9 +10,11 @@ from django.core.exceptions import ValidationError
 from django.http import Http404, HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import get_object_or_404, redirect, render
 from django.template.loader import render_to_string
+from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
+from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, error_message
@@ -22,6 +24,7 @@ from deadletters.models import DeadLetter
 from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
 from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -43,12 +46,21 @@ class RowActionForm(VersionedActionForm):
 @require_permission(ACTIONS["recover"].permission, *TRIAGE_PERMISSIONS)
 @require_POST
 def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Apply an action that needs no input. If the letter has changed since the row was rendered, the status is 409."""
+    """Apply an action that needs no input. If the letter has changed since the row was rendered, the status is 409.
+
+    An action that would let queued messages run redirects to the confirmation page, which names them.
+    """
     form = RowActionForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The action is invalid. Reload the page and try again."))
     letter = get_object_or_404(DeadLetter.objects.locked().only(*LIST_FIELDS), pk=dead_letter_id)
-    message, is_error = _apply_action(request, letter, form.cleaned_data["action"], form.cleaned_data["row_version"])
+    action = form.cleaned_data["action"]
+    can_unblock = action.unblocks_stream and action.is_permitted(request.user, letter)
+    if can_unblock and find_released_messages(DeadLetter.objects.filter(pk=letter.pk)):
+        query = {"action": action.name, "filter": _get_list_filter(request).query(), "letters": letter.pk.hex}
+        url = reverse("deadletters:bulk_confirm", query=query)
+        return HttpResponseClientRedirect(url) if wants_fragment(request) else redirect(url)
+    message, is_error = _apply_action(request, letter, action, form.cleaned_data["row_version"])
 
     if wants_fragment(request):
         return _render_row(request, get_row(letter.pk), message=message, is_error=is_error)
@@ -98,15 +110,18 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
     return describe_triage(action, letter, changed), False
 
 
-def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_error: bool = False) -> HttpResponse:
+def _get_list_filter(request: HttpRequest) -> LetterFilter:
     try:
-        filters = LetterFilter.parse(QueryDict(get_referring_page(request).partition("?")[2]))
+        return LetterFilter.parse(QueryDict(get_referring_page(request).partition("?")[2]))
     except ValidationError:
-        filters = LetterFilter()
+        return LetterFilter()
+
+
+def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_error: bool = False) -> HttpResponse:
     context = {
         "rows": [row],
         "now": timezone.now(),
-        "filters": filters,
+        "filters": _get_list_filter(request),
         "selection_form": "selection" if can_act(request.user) else "",
         "show_actions": True,
         "row_message": message,

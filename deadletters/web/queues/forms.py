@@ -70,6 +70,7 @@ class UnblockForm(forms.Form):
     queue = forms.CharField(required=False, strip=False)
     stream = forms.UUIDField()
     letter = forms.UUIDField()
+    confirmed = forms.BooleanField(required=False)
     reason = ReasonField()
 
 

@@ -20,6 +20,7 @@ from deadletters.base.exceptions import AlreadyPaused
 from deadletters.base.filters import StreamFilter
 from deadletters.base.rights import get_allowed_sources
 from deadletters.recovery.queries import build_retries
+from deadletters.triage.letters.queries.released import StreamKey, find_released_messages
 from deadletters.triage.queues import pauses, services, subscriptions
 from deadletters.triage.queues.queries import depth, perspectives, streams, workers
 from deadletters.triage.queues.queries import pauses as pause_queries
@@ -138,11 +139,16 @@ def blocked_stream_list(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def unblock_stream(request: HttpRequest) -> HttpResponse:
-    """Let a stream continue without its dead letter. Answers 409 if that letter no longer blocks it."""
+    """Let a stream continue without its dead letter. Answers 409 if that letter no longer blocks it.
+
+    If queued messages would then run, the user first confirms on a page that names them.
+    """
     form = UnblockForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The stream or letter ID is invalid. Nothing was changed."))
     data = form.cleaned_data
+    if not data["confirmed"] and (released := find_released_messages(stream=StreamKey(data["queue"], data["stream"]))):
+        return render(request, "deadletters/queues/unblock.html", {"form": form, "released": released})
     if not services.unblock_stream(
         queue=data["queue"], stream_id=data["stream"], held_by=data["letter"], user=request.user, reason=data["reason"]
     ):

@@ -12,16 +12,21 @@ from deadletters.base.exceptions import reason_required
 from deadletters.base.fields import MAX_REASON
 from deadletters.common.text import make_storable
 from deadletters.lifecycle.transitions import Cancellation
+from deadletters.triage.letters.queries.released import ReleasedMessages
 from queues.masking.text import mask_text
 
 
 @dataclass(frozen=True, kw_only=True)
 class ChangeSet:
-    """The old and new values of the fields that changed, and the cancelled recoveries. It is false without either."""
+    """The old and new values of the fields that changed, and the cancelled recoveries. It is false without either.
+
+    `released` are the queued messages that no longer wait for the letter. Only `change_letter` sets it.
+    """
 
     before: Mapping[str, Any] = field(default_factory=dict)
     after: Mapping[str, Any] = field(default_factory=dict)
     cancellation: Cancellation = field(default_factory=Cancellation)
+    released: ReleasedMessages | None = None
 
     def __bool__(self) -> bool:
         return bool(self.after or self.cancellation)

@@ -38,6 +38,7 @@ from deadletters.triage.letters.actions import (
     get_differences,
 )
 from deadletters.triage.letters.forms import LetterTriageForm
+from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.reopening import mark_done_before
 from deadletters.triage.letters.services.changes import ChangeSet
 from queues.db import fetch_all
@@ -266,7 +267,10 @@ def change_letter(
         message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
         text = " ".join([message, *get_masked_warnings(letter)])
         raise ValidationError({"action": ValidationError(text, code="has_warnings")})
-    return save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
+    unblocks_stream = any(each.unblocks_stream for each in requested.values())
+    released = find_released_messages(DeadLetter.objects.filter(pk=letter.pk)) if unblocks_stream else None
+    changed = save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
+    return replace(changed, released=released)
 
 
 def _collect_actions(action: str, entered: Mapping[str, object]) -> dict[str, Action]:

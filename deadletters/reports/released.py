@@ -1,0 +1,14 @@
+"""The JSON object for the queued messages that run once a letter stops blocking its stream."""
+
+from deadletters.reports.shapes import Boolean, Id, Integer, List, Masked, Nested, Shape, Text
+
+_TYPE = Shape("ReleasedType", name=Text(help_text="A message type or perspective."), count=Integer("messages"))
+_STREAM = Shape("ReleasedStream", queue=Masked(), stream_id=Id(), url=Text(help_text="The path of its messages' page."))
+RELEASED = Shape(
+    "ReleasedMessages",
+    count=Integer(),
+    is_capped=Boolean(help_text="Counting stopped early, so every number is a lower bound."),
+    types=List(Nested(_TYPE), help_text="The ten most frequent."),
+    streams=List(Nested(_STREAM), help_text="Up to ten."),
+    stream_count=Integer(),
+)

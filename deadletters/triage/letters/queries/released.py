@@ -1,0 +1,168 @@
+"""Find the queued messages that will run once letters stop blocking their streams."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from django.db.models import Exists, Func, OuterRef, QuerySet, TextField, Value
+from django.urls import NoReverseMatch, reverse
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from deadletters.base.labels import display_name
+from deadletters.models import DeadLetter
+from queues.core.sources import PERSPECTIVES, SHORT_NAMES, SOURCES, Queue
+from queues.db import fetch_all, uuid_array
+from queues.models import Stream
+
+COUNT_CAP = 10_000
+"""The most letters that are considered, and the most messages that are counted."""
+MAX_LISTED = 10
+"""The most types, and the most streams, that are named."""
+
+# The messages after a stream's first removed block, as far as its remaining blocks allow. `remaining` applies the rule
+# of queues_last_runnable in stream_blocks.sql. An external writer may have set held_by without adding a block.
+_SQL = """
+SELECT s.queue, s.stream_id, message.name
+  FROM unnest(%(queues)s::text[], %(streams)s::uuid[]) AS chosen(queue, stream_id)
+  JOIN wh_streams s USING (queue, stream_id)
+ CROSS JOIN LATERAL (
+       SELECT coalesce(min(b.position), CASE WHEN %(all)s OR s.held_by = ANY (%(letters)s::uuid[])
+                                             THEN -9223372036854775807 END) AS position
+         FROM queues_stream_blocks b
+        WHERE b.queue = s.queue AND b.stream_id = s.stream_id
+          AND (%(all)s OR b.dead_letter_id = ANY (%(letters)s::uuid[]))) removed
+ CROSS JOIN LATERAL (
+       SELECT coalesce(min(b.position - 1) FILTER (WHERE requeued.position IS NULL), max(requeued.position),
+                       9223372036854775807) AS last_runnable
+         FROM (SELECT * FROM queues_stream_blocks
+                WHERE queue = s.queue AND stream_id = s.stream_id
+                  AND NOT %(all)s AND dead_letter_id <> ALL (%(letters)s::uuid[]) ORDER BY position LIMIT 100) b
+         LEFT JOIN LATERAL (
+              SELECT w.position FROM {table} w
+               WHERE w.dead_letter_id = b.dead_letter_id AND w.processed_at IS NULL LIMIT 1) requeued ON true) remaining
+ CROSS JOIN LATERAL (
+       SELECT w.{name} AS name FROM {table} w
+        WHERE {in_queue} AND w.stream_id = s.stream_id AND w.processed_at IS NULL
+          AND w.position > removed.position AND w.position <= remaining.last_runnable
+          AND (w.dead_letter_id IS NULL OR w.dead_letter_id <> ALL (%(letters)s::uuid[]))
+        ORDER BY w.position LIMIT %(limit)s) message
+ WHERE s.held_by IS NOT NULL
+ LIMIT %(limit)s
+"""
+
+
+class TypeCount(NamedTuple):
+    name: str
+    messages: int
+
+
+class StreamKey(NamedTuple):
+    queue: str
+    stream_id: UUID
+
+    @property
+    def url(self) -> str:
+        """The path of the stream's queued messages, or "" if the host project does not include the dashboard."""
+        source = SHORT_NAMES[Queue.named(self.queue).source]
+        try:
+            return reverse("deadletters:message_list", args=[source], query={"stream": str(self.stream_id)})
+        except NoReverseMatch:
+            return ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReleasedMessages:
+    """The messages that will run. With `is_capped`, every number is a lower bound.
+
+    `types` has the masked names of the most frequent message types and perspectives, and `streams` the first streams.
+    """
+
+    count: int
+    is_capped: bool
+    types: Sequence[TypeCount]
+    streams: Sequence[StreamKey]
+    stream_count: int
+
+    @property
+    def type_names(self) -> list[str]:
+        return sorted(each.name for each in self.types)
+
+    def describe(self) -> str:
+        """Return a sentence such as "2 queued messages will then run: shop.SendMail (1), shop.ShipOrder (1)."."""
+        plus = "+" if self.is_capped else ""
+        types = [f"{name} ({count:,}{plus})" for name, count in self.types]
+        if others := self.count - sum(each.messages for each in self.types):
+            types.append(_("other types (%(count)s)") % {"count": f"{others:,}{plus}"})
+        text = ngettext(
+            "%(count)s queued message will then run: %(types)s.",
+            "%(count)s queued messages will then run: %(types)s.",
+            self.count,
+        )
+        return text % {"count": f"{self.count:,}{plus}", "types": ", ".join(types) or "…"}
+
+    def describe_with_urls(self) -> str:
+        return "\n".join([self.describe(), *(stream.url for stream in self.streams)]).strip()
+
+
+def find_released_messages(
+    *selection: QuerySet[DeadLetter], stream: StreamKey | None = None
+) -> ReleasedMessages | None:
+    """Return the messages that will run without the blocks of some letters, or None if there are none.
+
+    Call this before the blocks are removed. A message that is delayed, paused or stopped counts too, because it no
+    longer waits for the letter. The recoveries of the selected letters do not count.
+
+    Args:
+        selection: The letters that will be given up or purged, as disjoint querysets.
+        stream: In place of letters, a stream that will lose all its blocks.
+    """
+    parts = OuterRef("source_table"), OuterRef("perspective_name")
+    queue = Func(Value(":"), *parts, function="concat_ws", output_field=TextField())
+    blocked = Stream.objects.filter(queue=queue, stream_id=OuterRef("stream_id"), held_by__isnull=False)
+    letters: list[DeadLetter] = []
+    for queryset in selection:
+        candidates = queryset.filter(Exists(blocked)).only("source_table", "perspective_name", "stream_id")
+        letters += candidates.order_by()[: COUNT_CAP + 1 - len(letters)]
+    streams = {stream} if stream else {_get_stream(letter) for letter in letters}
+
+    rows: list[Any] = []
+    for source in SOURCES:
+        if keys := sorted(key for key in streams if Queue.named(key.queue).source == source):
+            params = {
+                "queues": [key.queue for key in keys],
+                "streams": uuid_array([key.stream_id for key in keys]),
+                "letters": uuid_array([letter.pk for letter in letters]),
+                "all": stream is not None,
+                "limit": COUNT_CAP + 1 - len(rows),
+            }
+            rows += fetch_all(_build_sql(source), params)
+    is_capped = max(len(rows), len(letters)) > COUNT_CAP
+    if not rows and not is_capped:
+        return None
+
+    rows = rows[:COUNT_CAP]
+    types = Counter[str]()
+    for name, count in sorted(Counter(row.name for row in rows).items()):
+        types[display_name(name)] += count
+    released = sorted({StreamKey(row.queue, row.stream_id) for row in rows})
+    return ReleasedMessages(
+        count=len(rows),
+        is_capped=is_capped,
+        types=[TypeCount(name, count) for name, count in types.most_common(MAX_LISTED)],
+        streams=released[:MAX_LISTED],
+        stream_count=len(released),
+    )
+
+
+def _get_stream(letter: Any) -> StreamKey:
+    return StreamKey(Queue(letter.source_table, letter.perspective_name).name, letter.stream_id)
+
+
+def _build_sql(source: str) -> str:
+    if source == PERSPECTIVES:
+        in_queue = "w.perspective_name = substr(s.queue, strpos(s.queue, ':') + 1)"
+        return _SQL.format(table=source, name="perspective_name", in_queue=in_queue)
+    return _SQL.format(table=source, name="message_type", in_queue="true")
