@@ -5,6 +5,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from datetime import timedelta
+from fnmatch import fnmatchcase
 from functools import cache, cached_property
 from hashlib import sha256
 from importlib.util import find_spec
@@ -235,6 +236,10 @@ class QueueSettings:
     def get_celery_queues(self) -> list[str]:
         """Return the distinct names of all the Celery queues."""
         return list(dict.fromkeys(map(self.get_celery_queue, DEFAULT_CELERY_QUEUES)))
+
+    def holds_outbox_stream(self, message_type: str) -> bool:
+        """Return True if the letter of an outbox message blocks its stream."""
+        return any(fnmatchcase(message_type, pattern) for pattern in self.hold_outbox_types)
 
     def log_mode(self, source: str) -> str:
         """Return the DELIVERY_LOG mode of a source."""

@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from fnmatch import fnmatchcase
 
 from deadletters.common.failures.failure import Failure, attribution
 from queues.conf import conf, dead_letter_store
@@ -251,7 +250,7 @@ class Result:
         if row.stream_id is None:
             return False
         if self.delivery.lease.queue.source == OUTBOX:
-            return any(fnmatchcase(row.message_type, pattern) for pattern in conf().hold_outbox_types)
+            return conf().holds_outbox_stream(row.message_type)
         # Only the missing code could say that order does not matter.
         return handler is None or self.cause is Cause.NO_HANDLER or handler.after_death is AfterDeath.HOLD
 

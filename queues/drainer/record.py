@@ -222,7 +222,7 @@ def _build_retry(result: Result) -> dict[str, Any]:
         "due_in_ms": round(delay / timedelta(milliseconds=1)),
         "failed": failure is not None,
         "error": failure.text if failure else None,
-        "failure_detail": failure.structure() if failure else None,
+        "failure_detail": result.failure.structure() if result.failure else None,
         "failure_reason": int(result.reason),
     }
 

@@ -1,9 +1,12 @@
 """The three work tables: inbox, outbox and perspective events."""
 
+from collections.abc import Mapping
 from typing import Any
 
+from django.contrib.postgres.indexes import GinIndex
 from django.db import models
 from django.db.models import Q
+from django.db.models.fields.json import KeyTransform
 from django.db.models.functions import Coalesce, Now
 
 from queues.models.fields import JSONTextField, timestamps_in_range
@@ -25,6 +28,9 @@ class WorkRow(models.Model):
         attempts: All attempts so far. `attempts - delays - releases` of them count towards `max_attempts`.
         delays: Attempts that ended with `Delay`.
         releases: Attempts that were refunded because the message was not at fault.
+        failing_since: When an attempt first failed. While it is set, the message is *retrying*. It is cleared when the
+            handler raises `Delay`, and when an operator stops the message.
+        failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
         position: Insertion order, which is also the delivery order within a stream.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
         cycle: The delivery cycle. It starts at 1, and each recovery increments it.
@@ -54,6 +60,7 @@ class WorkRow(models.Model):
     started_at = models.DateTimeField(null=True)
     max_attempts = models.IntegerField(null=True)
     max_delays = models.IntegerField(null=True)
+    failing_since = models.DateTimeField(null=True)
     failure_detail = models.JSONField(null=True)
     dead_letter_id = models.UUIDField(null=True)
     recovery_item_id = models.UUIDField(null=True)
@@ -100,13 +107,33 @@ def work_constraints(table: str, *timestamps: str) -> list[models.BaseConstraint
     ]
 
 
-def work_indexes(table: str) -> list[models.Index]:
-    """Return the indexes that every work table has."""
+def work_indexes(table: str, lane_column: str) -> list[models.Index]:
+    """Return the indexes that every work table has. `lane_column` has the type, destination or perspective."""
+    # `cycle > 0` is always true. Only the dashboard's queries repeat it, so the planner cannot choose these indexes for
+    # claims.
+    is_queued = Q(processed_at=None, cycle__gt=0)
     return [
-        # For dashboard lists ordered by due time. `cycle > 0` is always true: only queries that repeat it can use this
-        # index, which stops the planner from choosing it for claims and scanning every lane.
+        # For lists ordered by due time.
+        models.Index(name=f"{table}_due", fields=["scheduled_for", "position"], condition=is_queued),
+        # For listing and counting the messages of one lane.
         models.Index(
-            name=f"{table}_due", fields=["scheduled_for", "position"], condition=Q(processed_at=None, cycle__gt=0)
+            name=f"{table}_lane",
+            fields=[lane_column, "scheduled_for", "position"],
+            include=["failing_since"],
+            condition=is_queued,
+        ),
+        # For counting the retrying messages by lane.
+        models.Index(
+            name=f"{table}_retries",
+            fields=[lane_column, "failing_since"],
+            condition=is_queued & Q(failing_since__isnull=False),
+        ),
+        # For the queued messages of a subject. Every search would have to read a list of pending entries.
+        GinIndex(
+            KeyTransform("subjects", "failure_detail"),
+            name=f"{table}_subject",
+            condition=Q(failure_detail__isnull=False),
+            fastupdate=False,
         ),
         # Finds the message that was recovered from a letter.
         models.Index(
@@ -118,7 +145,7 @@ def work_indexes(table: str) -> list[models.Index]:
 
 
 def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
-    """Return the indexes of the inbox or outbox. `lane` is the message type or destination expression.
+    """Return the indexes for claims from the inbox or outbox. `lane` is the message type or destination expression.
 
     No index includes a column that claiming changes, so claims can be heap-only (HOT) updates.
     """
@@ -128,7 +155,6 @@ def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
 
     waiting: dict[str, Any] = {"processed_at": None}
     return [
-        *work_indexes(table),
         # For claiming messages without a stream, oldest first within each lane.
         index("free_due", lane, "scheduled_for", "position", condition=Q(stream_id=None, **waiting)),
         # For reading the messages of a stream in order.
@@ -150,7 +176,7 @@ class InboxMessage(PayloadRow):
         required_db_vendor = "postgresql"
         verbose_name = "inbox message"
         constraints = work_constraints("wh_inbox", "received_at", "chain_emitted_at")
-        indexes = message_indexes("wh_inbox", "message_type")
+        indexes = [*work_indexes("wh_inbox", "message_type"), *message_indexes("wh_inbox", "message_type")]
 
 
 class OutboxMessage(PayloadRow):
@@ -166,7 +192,10 @@ class OutboxMessage(PayloadRow):
         required_db_vendor = "postgresql"
         verbose_name = "outbox message"
         constraints = work_constraints("wh_outbox", "created_at", "published_at")
-        indexes = message_indexes("wh_outbox", Coalesce("destination", models.Value("")))
+        indexes = [
+            *work_indexes("wh_outbox", "destination"),
+            *message_indexes("wh_outbox", Coalesce("destination", models.Value(""))),
+        ]
 
 
 class PerspectiveEvent(WorkRow):
@@ -193,7 +222,7 @@ class PerspectiveEvent(WorkRow):
             ),
         ]
         indexes = [
-            *work_indexes("wh_perspective_events"),
+            *work_indexes("wh_perspective_events", "perspective_name"),
             # For reading the messages of a stream in order.
             models.Index(
                 name="wh_perspective_stream_order",
@@ -207,3 +236,11 @@ class PerspectiveEvent(WorkRow):
                 condition=Q(processed_at=None, position__lt=0),
             ),
         ]
+
+
+MODELS: Mapping[str, Any] = {
+    Source.INBOX: InboxMessage,
+    Source.OUTBOX: OutboxMessage,
+    Source.PERSPECTIVE: PerspectiveEvent,
+}
+"""The model of each work table."""

@@ -17,7 +17,10 @@ COUNT_CAP = 10_000
 PROGRESS_CAP = 1_000_000
 
 _COUNTS_SQL = """
-SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped, queued.has_retries,
+SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped,
+       EXISTS (SELECT FROM wh_perspective_events w
+                WHERE w.perspective_name = p.key AND w.processed_at IS NULL AND w.cycle > 0
+                  AND w.failing_since IS NOT NULL) AS has_retries,
        (SELECT count(*) FROM (
                SELECT FROM wh_streams s WHERE s.queue = 'wh_perspective_events:' || p.key AND s.held_by IS NOT NULL
                 LIMIT %(cap)s + 1) s) AS blocked_streams,
@@ -28,9 +31,8 @@ SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped, queued.ha
                 LIMIT %(progress_cap)s + 1) w) AS catch_up_events
   FROM queues_perspectives p CROSS JOIN LATERAL (
        SELECT count(*) AS lag, min(w.created_at) AS oldest_queued_at,
-              bool_or(w.scheduled_for >= queues_never()) AS has_stopped,
-              bool_or(w.attempts > w.releases AND w.scheduled_for < queues_never()) AS has_retries
-         FROM (SELECT w.created_at, w.scheduled_for, w.attempts, w.releases FROM wh_perspective_events w
+              bool_or(w.scheduled_for >= queues_never()) AS has_stopped
+         FROM (SELECT w.created_at, w.scheduled_for FROM wh_perspective_events w
                 WHERE w.perspective_name = p.key AND w.processed_at IS NULL
                 ORDER BY w.stream_id, w.position LIMIT %(cap)s + 1) w) queued
 """

@@ -25,6 +25,7 @@ FILES = [
     "stream_blocks.sql",
     "stream_lanes.sql",
     "claim.sql",
+    "failure_details.sql",
     "outcomes.sql",
     "events.sql",
     "perspectives.sql",

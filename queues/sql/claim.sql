@@ -174,6 +174,7 @@ CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LA
     UPDATE {{work}} w
        SET attempts = w.attempts + (w.started_at IS NULL AND NOT w.suspect)::integer,
            suspect = w.started_at IS NULL,
+           failing_since = coalesce(w.failing_since, w.started_at),
            failure_reason = CASE WHEN w.started_at IS NULL THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END
      WHERE w.{{id}} = ANY (p_messages)
 $$;

@@ -1,4 +1,4 @@
--- Operator actions on a single message in {{work}}.
+-- Operator actions on the messages of {{work}}.
 
 -- Locks a message's stream so that it cannot be claimed or released, creating the wh_streams row if necessary.
 -- Returns that row, or no row if the message does not exist or has no stream.
@@ -9,6 +9,33 @@ CREATE FUNCTION queues_lock_stream_{{work}}(p_message uuid) RETURNS SETOF wh_str
     ON CONFLICT (queue, stream_id) DO UPDATE SET version = s.version + 1
     RETURNING s.*
 $$;
+
+-- Locks those of the messages that no worker has claimed, with their streams, and returns their ids. A worker claims a
+-- stream as a whole. Claimed rows are left out before locking, because their handler's transaction may have locked them.
+-- Lock order: streams in key order, which are created if necessary, then messages in id order.
+CREATE FUNCTION queues_lock_unclaimed_{{work}}(p_messages uuid[]) RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+    v_unclaimed uuid[];
+BEGIN
+    WITH messages AS MATERIALIZED (
+        SELECT w.{{id}} AS id, {{queue}} AS queue, w.stream_id FROM {{work}} w WHERE w.{{id}} = ANY (p_messages)
+    ), locked AS (
+        INSERT INTO wh_streams AS s (queue, stream_id, due_at)
+        SELECT DISTINCT m.queue, m.stream_id, v_now FROM messages m
+         WHERE m.stream_id IS NOT NULL
+           AND (SELECT c.lease_expiry > v_now FROM wh_streams c WHERE c.queue = m.queue AND c.stream_id = m.stream_id) IS NOT TRUE
+         ORDER BY 1, 2
+            ON CONFLICT (queue, stream_id) DO UPDATE SET version = s.version + 1 WHERE (s.lease_expiry > v_now) IS NOT TRUE
+        RETURNING s.queue, s.stream_id
+    )
+    SELECT array_agg(m.id) INTO v_unclaimed FROM messages m
+     WHERE m.stream_id IS NULL OR (m.queue, m.stream_id) IN (SELECT * FROM locked);
+    RETURN ARRAY(
+        SELECT w.{{id}} FROM {{work}} w
+         WHERE w.{{id}} = ANY (v_unclaimed) AND w.processed_at IS NULL AND (w.lease_expiry > v_now) IS NOT TRUE
+         ORDER BY w.{{id}} FOR UPDATE);
+END $$;
 
 -- Stops a message by setting its due time to p_until. Later messages in its stream wait for it.
 --
@@ -35,7 +62,7 @@ BEGIN
     ELSIF v_due >= p_until THEN
         RETURN 'already';
     ELSIF v_lease IS NULL OR v_lease <= v_now THEN
-        UPDATE {{work}} w SET scheduled_for = p_until WHERE w.{{id}} = p_message;
+        UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL WHERE w.{{id}} = p_message;
         RETURN 'stopped';
     END IF;
 
@@ -54,7 +81,7 @@ BEGIN
            failure_reason = CASE WHEN w.suspect THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END,
            started_at = NULL
      WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_started));
-    UPDATE {{work}} w SET scheduled_for = p_until, lease_token = NULL, lease_expiry = NULL, instance_id = NULL
+    UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL, lease_token = NULL, lease_expiry = NULL, instance_id = NULL
      WHERE w.{{id}} = p_message;
     RETURN 'revoked';
 END $$;

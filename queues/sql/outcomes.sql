@@ -4,7 +4,7 @@
 --
 -- p_succeeded: the messages to delete. A recovered message stops blocking its stream.
 -- p_retries: an array of objects with the columns listed below. The counters are absolute, and due_in_ms counts from
--- the database clock. Unless `failed` is true, the stored error is kept.
+-- the database clock. Unless `failed` is true, the stored error is kept, and only the subjects of failure_detail are used.
 -- p_token: the lease of unordered messages. If NULL, leases are not checked.
 -- p_streams: the streams whose lease the caller has verified and locked in this transaction.
 -- Returns the number of messages written. If that is too few, the lease was lost and the caller must roll back.
@@ -45,7 +45,11 @@ BEGIN
        SET attempts = r.attempts, delays = r.delays, releases = r.releases, suspect = r.suspect IS TRUE,
            scheduled_for = clock_timestamp() + r.due_in_ms * interval '1 millisecond',
            error = CASE WHEN r.failed THEN r.error ELSE w.error END,
-           failure_detail = CASE WHEN r.failed THEN nullif(r.failure_detail, 'null'::jsonb) ELSE w.failure_detail END,
+           failure_detail = queues_merge_details(w.failure_detail, r.failure_detail, r.failed),
+           failing_since = CASE WHEN r.delays > w.delays THEN NULL
+                                WHEN r.failed OR r.failure_reason = {{FailureReason.LEASE_EXPIRED}}
+                                    THEN coalesce(w.failing_since, clock_timestamp())
+                                ELSE w.failing_since END,
            -- The reason LEASE_EXPIRED marks a lost worker. It lasts until the next result.
            failure_reason = CASE WHEN r.failed OR {{FailureReason.LEASE_EXPIRED}} IN (r.failure_reason, w.failure_reason)
                                  THEN r.failure_reason ELSE w.failure_reason END,

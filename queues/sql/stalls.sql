@@ -71,10 +71,8 @@ BEGIN
                CASE WHEN w.dead_letter_id IS NOT NULL THEN CASE WHEN n.is_running THEN 'running' END
                     WHEN c.failures > 0 AND (w.releases > 0 OR c.state <> 'closed' AND w.scheduled_for <= p_now)
                         THEN 'unreachable'
-                    -- A slow retry after a single failure is running. A message that has since raised Delay is scheduled.
-                    WHEN w.attempts - w.delays - w.releases > n.is_running::integer
-                         AND (w.delays = 0 OR queues_get_failing_since('{{work}}', n.message_id, w.cycle) IS NOT NULL)
-                        THEN 'failing'
+                    -- A slow retry after a single failure is running.
+                    WHEN w.failing_since IS NOT NULL AND w.attempts - w.delays - w.releases > n.is_running::integer THEN 'failing'
                     WHEN n.is_running THEN 'running'
                     WHEN w.scheduled_for <= p_now THEN 'waiting' END AS state
           FROM queues_list_next_{{work}}(p_queue, v_lanes, p_now, p_until, p_limit) n

@@ -1,7 +1,8 @@
 -- Counts the rows of {{work}} by state; queues.upkeep.stats.StateCounts defines the states. `oldest` is the earliest due
--- time of a waiting message, or NULL. Scans the whole table and takes no row locks.
+-- time that has passed for a waiting or retrying message, or NULL. Scans the whole table and takes no row locks.
 CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
-    waiting bigint, delayed bigint, blocked bigint, stopped bigint, in_flight bigint, processed bigint, oldest timestamptz
+    waiting bigint, retrying bigint, delayed bigint, blocked bigint, stopped bigint, in_flight bigint, processed bigint,
+    oldest timestamptz
 ) LANGUAGE sql STABLE AS $$
     WITH leased AS (
         SELECT s.queue AS p_queue, s.stream_id, s.held_by FROM wh_streams s
@@ -13,14 +14,16 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
                   AND (l.held_by IS NULL OR w.dead_letter_id = l.held_by)
                 ORDER BY w.position LIMIT 1) h
     )
-    SELECT count(*) FILTER (WHERE r.kind = 'waiting'), count(*) FILTER (WHERE r.kind = 'delayed'),
+    SELECT count(*) FILTER (WHERE r.kind = 'waiting'), count(*) FILTER (WHERE r.kind = 'retrying'),
+           count(*) FILTER (WHERE r.kind = 'delayed'),
            count(*) FILTER (WHERE r.kind = 'blocked'), count(*) FILTER (WHERE r.kind = 'stopped'),
            count(*) FILTER (WHERE r.kind = 'in_flight'), count(*) FILTER (WHERE r.kind = 'processed'),
-           min(r.scheduled_for) FILTER (WHERE r.kind = 'waiting')
+           min(r.scheduled_for) FILTER (WHERE r.kind IN ('waiting', 'retrying') AND r.scheduled_for <= p_now)
       FROM (SELECT w.scheduled_for, CASE
                        WHEN w.processed_at IS NOT NULL THEN 'processed'
                        WHEN w.lease_expiry > p_now OR h.id IS NOT NULL AND w.scheduled_for <= p_now THEN 'in_flight'
                        WHEN w.scheduled_for >= queues_never() THEN 'stopped'
+                       WHEN w.failing_since IS NOT NULL THEN 'retrying'
                        WHEN s.held_by IS NOT NULL AND w.dead_letter_id IS DISTINCT FROM s.held_by THEN 'blocked'
                        WHEN w.scheduled_for > p_now THEN 'delayed'
                        ELSE 'waiting' END AS kind

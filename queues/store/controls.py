@@ -6,7 +6,7 @@ from enum import StrEnum
 from uuid import UUID
 
 from queues.core.sources import STOPPED_UNTIL
-from queues.db import execute, fetch_all, fetch_value
+from queues.db import execute, fetch_all, fetch_value, uuid_array
 
 
 class StopResult(StrEnum):
@@ -41,6 +41,16 @@ def run_now(source: str, message_id: UUID) -> RunNowResult | None:
     """
     code = fetch_value(f"SELECT queues_run_now_{source}(%s)", [message_id])
     return None if code is None else RunNowResult(code)
+
+
+def run_many_now(source: str, message_ids: Sequence[UUID]) -> None:
+    """Make the messages from `lock_unclaimed` due immediately."""
+    execute(f"SELECT queues_run_now_{source}(id) FROM unnest(%s::uuid[]) AS id", [uuid_array(message_ids)])  # noqa: S608 - a constant
+
+
+def lock_unclaimed(source: str, message_ids: Sequence[UUID]) -> set[UUID]:
+    """Keep workers from claiming messages until the transaction ends. Return those that none has claimed already."""
+    return set(fetch_value(f"SELECT queues_lock_unclaimed_{source}(%s::uuid[])", [uuid_array(message_ids)]))
 
 
 def lock_message_stream(source: str, message_id: UUID) -> None:

@@ -30,6 +30,7 @@ class StateCounts:
 
     Attributes:
         waiting: Due, but not being processed.
+        retrying: An attempt has failed. The next one may or may not be due.
         delayed: Due in the future.
         blocked: In a stream that a dead letter blocks.
         stopped: Stopped by an operator.
@@ -38,6 +39,7 @@ class StateCounts:
     """
 
     waiting: int = 0
+    retrying: int = 0
     delayed: int = 0
     blocked: int = 0
     stopped: int = 0

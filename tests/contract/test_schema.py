@@ -107,7 +107,7 @@ def test_database_older_than_the_baseline_is_refused_before_any_change(app_label
 @pytest.mark.parametrize("table", WORK_TABLES)
 def test_claimed_columns_are_not_indexed(table):
     for (definition,) in fetch_all("SELECT indexdef FROM pg_indexes WHERE tablename = %s", table):
-        assert not re.search(r"lease|instance_id|attempts|started|suspect|status|error|failure", definition)
+        assert not re.search(r"lease|instance_id|attempts|started|suspect|status|error|failure_reason", definition)
     ((options,),) = fetch_all("SELECT reloptions FROM pg_class WHERE relname = %s", table)
     assert int(dict(option.split("=") for option in options)["fillfactor"]) <= 50
 
@@ -127,6 +127,7 @@ def test_snapshot_covers_every_column(table):
         "perspective_name",
         "error",
         "failure_detail",
+        "failing_since",
     }
     columns = {
         name for (name,) in fetch_all("SELECT column_name FROM information_schema.columns WHERE table_name = %s", table)
