@@ -30,6 +30,7 @@ from deadletters.web.letters import (
     saved_views,
     subject_rules,
 )
+from deadletters.web.queues import bulk as message_bulk
 from deadletters.web.queues import messages, subscriptions
 from deadletters.web.queues import views as queues
 from deadletters.web.recovery import pauses as recovery_pauses
@@ -132,6 +133,8 @@ urlpatterns = [
     path("queues/destinations/retry", queues.retry_destination, name="destination_retry"),
     path("queues/retire", subscriptions.retire, name="subscription_retire"),
     path("queues/workers/", queues.worker_list, name="worker_list"),
+    path("queues/many", message_bulk.apply, name="message_bulk_apply"),
+    path("queues/<deadletters_source:source>/many", message_bulk.confirm, name="message_bulk_confirm"),
     path("queues/<deadletters_source:source>/", messages.message_list, name="message_list"),
     path("queues/<deadletters_source:source>/<uuid:message_id>/", messages.detail, name="message_detail"),
     path("queues/<deadletters_source:source>/<uuid:message_id>/run-now", messages.run_now, name="message_run_now"),

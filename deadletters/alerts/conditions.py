@@ -60,6 +60,7 @@ from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.groups.queries.waits import count_waits
 from deadletters.triage.letters.descriptions import refresh
 from deadletters.triage.letters.queries.sources import get_filter_value
+from queues.core.outcomes import Cause
 from queues.core.sources import BROKER, OUTBOX, SOURCES
 from queues.masking.text import mask_text
 from queues.models import ServiceInstance
@@ -82,6 +83,7 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     was_sent_by_gate = Exists(RecoveryItem.objects.filter(pk=OuterRef("current_item_id"), run__has_gate=True))
     recent = _get_letters(rule).filter(
         Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_sent_by_gate,
+        ~Q(cause=Cause.OPERATOR),
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
         dead_lettered_at__gte=since,

@@ -36,7 +36,7 @@ from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure import services as erasure
 from deadletters.erasure.reports import ERASURE
-from deadletters.models import DeadLetter, DeadLetterSubject, Note
+from deadletters.models import DeadLetter, Note
 from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview
@@ -209,7 +209,7 @@ class SubjectNotes(Endpoint):
 
     @Operation(id="add_subject_note", permissions=CAN_NOTE, body=bodies.NewSubjectNote, response=NOTE, status=CREATED)
     def post(self, request: Request, data: JSON) -> JSON:
-        """Add a note to a subject."""
+        """Add a note to a subject, which needs no letter."""
         _find_subject(data["type"], data["id"])
         note = services.add_subject_note(
             subject_type=data["type"], subject_id=data["id"], text=data["text"], user=request.user
@@ -381,8 +381,6 @@ def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
 
 def _find_subject(subject_type: str, subject_id: str) -> UUID:
     """Return a subject's key. A masked subject is never found, because that would confirm a guess at its ID."""
-    key = get_subject_key(subject_type, subject_id)
-    is_masked = mask_subject(subject_type, subject_id) != subject_id
-    if is_masked or not DeadLetterSubject.objects.filter(subject_key=key).exists():
+    if mask_subject(subject_type, subject_id) != subject_id:
         raise ObjectDoesNotExist
-    return key
+    return get_subject_key(subject_type, subject_id)

@@ -149,6 +149,7 @@ ACTIONS = {
     "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
     "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),
     "dead_letter": (gettext_lazy("Dead-letter"), gettext_lazy("Moved the message to the dead letters")),
+    "bulk_messages": (gettext_lazy("Bulk action on messages"), gettext_lazy("Applied “%(action)s” to %(scope)s")),
     "unblock_stream": (gettext_lazy("Unblock stream"), gettext_lazy("Unblocked the stream")),
     "pause": (gettext_lazy("Pause queue"), gettext_lazy("Paused %(pause_target)s")),
     "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
@@ -164,7 +165,15 @@ ACTIONS = {
 """`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
 _CANCELLATION = ("withdrawn", "too_late", "has_more")
-_WITH_COUNTS = ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload", "retire_subscription")
+_WITH_COUNTS = (
+    "bulk_triage",
+    "bulk_messages",
+    "run_start",
+    "run_end_wait",
+    "run_stop",
+    "download_payload",
+    "retire_subscription",
+)
 _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("requested"),
     "fixed_in_generation": gettext_lazy("resolved in build"),
@@ -305,6 +314,7 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
     counts["canary"] = min(counts["canary"], counts["letters"] - counts["to_skip"])
     formats = {
         "letters": ngettext("%(count)s letter", "%(count)s letters", counts["letters"]),
+        "messages": ngettext("%(count)s message", "%(count)s messages", counts["messages"]),
         "to_skip": _("%(count)s to be skipped"),
         "canary": ngettext("%(count)s canary", "%(count)s canaries", counts["canary"]),
         "not_sent": _("%(count)s not sent"),

@@ -20,7 +20,8 @@ ERASED = "[erased]"
 class Note(models.Model):
     """An immutable note on a dead letter, a failure group or a subject.
 
-    A subject is identified by `DeadLetterSubject.subject_key`. Its notes are deleted when its last letter is purged.
+    A subject is identified by `DeadLetterSubject.subject_key`. Its notes are deleted when its last letter is purged,
+    and when it is erased.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -21,7 +21,8 @@ from deadletters.recovery import gate, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import ItemCounts
-from deadletters.triage.queues.queries import messages, pauses
+from deadletters.triage.queues.queries import pauses
+from queues.models.messages import MODELS
 from queues.store.controls import database_now
 
 MAX_LISTED_LETTERS = 10
@@ -210,7 +211,7 @@ def _get_outcome_wait(run: RecoveryRun, plan: Plan, now: datetime, next_send_at:
     )
     if pauses.get_active(now).exists() and any(
         model._default_manager.filter(pauses.is_paused(source, now), dead_letter_id__in=letter_ids).exists()
-        for source, model in messages.MODELS.items()
+        for source, model in MODELS.items()
     ):
         kind = WaitKind.PAUSED_QUEUE
     elif retrying:

@@ -31,6 +31,7 @@ from deadletters.triage.letters.queries.listing import COUNT_CAP
 from queues.models import ServiceInstance
 from queues.workers import heartbeat
 
+TOP_RETRYING = 3
 TOP_SUBJECTS = 5
 UNFINISHED_RUNS = 5
 LAST_BUILDS = 3

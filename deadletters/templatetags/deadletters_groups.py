@@ -15,9 +15,9 @@ SPARKLINE_HEIGHT = 24
 
 
 @register.filter
-def sparkline_path(counts: Sequence[int]) -> str:
-    """Return an SVG path with one bar per count. Bars are 4 pixels apart and up to `SPARKLINE_HEIGHT` high."""
-    peak = max(counts, default=0)
+def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
+    """Return an SVG path with one bar per count, 4 pixels apart. The highest, or `peak`, is `SPARKLINE_HEIGHT` high."""
+    peak = peak or max(counts, default=0)
     return "".join(
         f"M{index * 4} {SPARKLINE_HEIGHT}v-{max(ceil(count * SPARKLINE_HEIGHT / peak), 2)}h3V{SPARKLINE_HEIGHT}z"
         for index, count in enumerate(counts)

@@ -1,4 +1,4 @@
-"""Template tags that keep a page from looking healthy while periodic work is overdue or recovery is paused."""
+"""Template tags that keep a page from looking healthy while work is overdue, retrying or paused."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -14,6 +14,7 @@ from deadletters.lifecycle.pauses import ALL_SOURCES
 from deadletters.recovery import pausing
 from deadletters.reports.health import Activity, Health
 from deadletters.triage.groups.refingerprint import has_ungrouped_letters
+from deadletters.triage.queues.queries.lanes import is_any_retrying
 from deadletters.web.recovery.forms import PauseRecoveryForm
 from queues.models import SourcePause
 
@@ -44,6 +45,8 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
         return _("Imports are overdue, so failures may be missing.")
     if health.behind_sources:
         return _("The dashboard is behind, so failures may be missing.")
+    if load_section("retrying messages", is_any_retrying).value is not False:
+        return _("Messages are retrying, and may become letters.")
     return ""
 
 

@@ -2,15 +2,23 @@
 
 from datetime import datetime
 from typing import Any
+from urllib.parse import urlencode
 from uuid import UUID
 
 from django import template
+from django.urls import reverse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from deadletters.base.filters import CursorPage
 from deadletters.templatetags.deadletters import format_age
+from deadletters.templatetags.deadletters_groups import sparkline_path
 from deadletters.triage.queues.queries.depth import COUNT_CAP, Depth
-from queues.core.sources import ALL_STREAMS
+from deadletters.triage.queues.queries.lanes import Lane
+from deadletters.triage.queues.queries.pauses import LANE_KINDS
+from deadletters.web.queues.forms import PAUSE_SCOPES
+from queues.core.sources import ALL_STREAMS, SHORT_NAMES
+from queues.masking.text import mask_text
 from queues.models import PauseKind, Source, SourcePause
 from queues.perspectives.status import State
 
@@ -19,6 +27,7 @@ register = template.Library()
 _STATES = {
     "waiting": ("arrow", gettext_lazy("Waiting")),
     "in_flight": ("running", gettext_lazy("In flight")),
+    "retrying": ("recover", gettext_lazy("Retrying")),
     "delayed": ("clock", gettext_lazy("Delayed")),
     "held": ("state-held", gettext_lazy("Blocked")),
     "paused": ("pause", gettext_lazy("Paused")),
@@ -35,7 +44,7 @@ _PERSPECTIVE_STATES = {
     State.EVENT_STOPPED: ("message-paused", "pause", gettext_lazy("Event stopped")),
     State.NO_WORKER: ("health-bad", "warning", gettext_lazy("No worker")),
     State.AWAITING_TRANSACTIONS: ("message-delayed", "clock", gettext_lazy("Awaiting transactions")),
-    State.RETRYING: ("message-delayed", "clock", gettext_lazy("Retrying")),
+    State.RETRYING: ("message-retrying", "recover", gettext_lazy("Retrying")),
     State.REBUILDING: ("message-in_flight", "running", gettext_lazy("Rebuilding")),
     State.CATCHING_UP: ("message-in_flight", "running", gettext_lazy("Catching up")),
     State.DEAD_LETTERS: ("message-delayed", "envelope", gettext_lazy("Dead letters")),
@@ -43,6 +52,7 @@ _PERSPECTIVE_STATES = {
     State.INCOMPLETE: ("message-delayed", "warning", gettext_lazy("Incomplete")),
     State.UP_TO_DATE: ("health-good", "state-recovered", gettext_lazy("Up to date")),
 }
+_LANE_FILTERS: dict[str, str] = {Source.INBOX: "type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective"}
 _DELAY_REASONS = {
     "sent": gettext_lazy("Scheduled by the sender"),
     "delayed": gettext_lazy("Delayed by the handler"),
@@ -103,12 +113,47 @@ def capped_count(count: int) -> str:
 
 
 @register.filter
-def state_counts(depth: Depth) -> list[tuple[str, Any, str]]:
+def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str, Any, str]]:
     """Return (state, label, formatted count) for each state. A count from a partial scan is shown as "12+" or "?"."""
     rows = []
     for state, count in depth.counts.items():
         text = f"{count:,}"
-        if state in depth.capped:
+        if state == "retrying" and lanes:
+            text = f"{lanes.total:,}"
+        elif state in depth.capped:
             text = f"{text}+" if count else "?"
         rows.append((state, _STATES[state][1], text))
     return rows
+
+
+@register.filter
+def lane_url(lane: Lane) -> str:
+    """Return the list of a lane's messages. A masked name must not be in a URL, so that leads to the whole queue."""
+    query = {_LANE_FILTERS[lane.source]: lane.name} if is_nameable(lane) else {}
+    return f"{reverse('deadletters:message_list', args=[SHORT_NAMES[lane.source]])}?{urlencode(query)}"
+
+
+@register.filter
+def is_nameable(lane: Lane) -> bool:
+    """Return True if a link or form may contain a lane's name."""
+    return bool(lane.name) and mask_text(lane.name) == lane.name
+
+
+@register.filter
+def pause_scope(lane: Lane) -> str:
+    """Return the `scope` of the form that pauses a lane."""
+    return next(
+        name for name, scope in PAUSE_SCOPES.items() if scope[:2] == (lane.source, LANE_KINDS[Source(lane.source)])
+    )
+
+
+@register.inclusion_tag("deadletters/queues/_lane_chart.html")
+def lane_chart(lane: Lane) -> dict[str, Any]:
+    """Render a lane's hourly attempts. The failures are drawn over the lower part of each bar."""
+    totals = [successes + failures for successes, failures in zip(lane.successes, lane.failures, strict=True)]
+    return {
+        "all_path": sparkline_path(totals),
+        "failures_path": sparkline_path(lane.failures, max(totals)),
+        "successes": sum(lane.successes),
+        "failures": sum(lane.failures),
+    }

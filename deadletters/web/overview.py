@@ -21,13 +21,13 @@ from deadletters.reports import overview as queries
 from deadletters.reports.setup import get_setup
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
-from deadletters.triage.queues.queries import depth, pauses, perspectives
+from deadletters.triage.queues.queries import depth, lanes, pauses, perspectives, streams
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import check_source_param, get_source_filter
-from queues.core.sources import PERSPECTIVES
+from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
 from queues.upkeep import stats
 
 
@@ -64,6 +64,15 @@ def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> 
     return {"since": since, "changes": queries.get_changes_since(since, source), "actions": actions}
 
 
+def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
+    queues = [queue for queue in SOURCES if source in (None, queue)]
+    return {
+        "retrying": lanes.get_retrying(queues, now=now, limit=queries.TOP_RETRYING),
+        # Their messages are tried again too, but use no attempts.
+        "unreachable": streams.get_unreachable_destinations() if OUTBOX in queues else [],
+    }
+
+
 def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
     depths, paused = stats.get_depths(), pauses.summarize(now).by_source
     return [
@@ -93,7 +102,8 @@ SECTIONS = {
     "summary": SectionDefinition(
         gettext_noop("Summary"), lambda _request, now, source: queries.get_summary(now=now, source=source)
     ),
-    "failures": SectionDefinition(gettext_noop("Failures"), _load_chart),
+    "retrying": SectionDefinition(gettext_noop("Retrying"), _load_retrying),
+    "failures": SectionDefinition(gettext_noop("Letters over time"), _load_chart),
     "groups": SectionDefinition(gettext_noop("Unfinished letters"), _load_groups),
     "recovered": SectionDefinition(gettext_noop("Recovered in the last 24 hours"), _load_recovered),
     "activity": SectionDefinition(gettext_noop("Since your last visit"), _load_activity),
@@ -110,7 +120,7 @@ SECTIONS = {
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
-INLINE_SECTIONS = ("setup", "summary", "failures", "groups", "recovered")
+INLINE_SECTIONS = ("setup", "summary", "retrying", "failures", "groups", "recovered")
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
 _allow_filters = allow_params(
@@ -129,7 +139,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     filters = get_source_filter(request)
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False
-    inline = ("setup", "summary") if is_empty else INLINE_SECTIONS
+    inline = ("setup", "summary", "retrying") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
     value = sections["setup"]["result"].value
     context = {

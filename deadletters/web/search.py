@@ -1,6 +1,8 @@
-"""The search box in the header, which combines the searches of the subject list and the letter list."""
+"""The search box in the header, which combines the searches for subjects, letters and queued messages."""
 
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
@@ -10,17 +12,22 @@ from django.utils import timezone
 from django.views.decorators.http import require_safe
 
 from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters import LetterFilter, SubjectFilter
 from deadletters.base.filters.fields import MAX_TEXT
 from deadletters.connectors.importing.matching import get_source_id
 from deadletters.contents.subjects import listing as subject_listing
+from deadletters.contents.subjects.listing import SubjectRow
 from deadletters.reports import affected
 from deadletters.triage.letters.queries import listing
+from deadletters.triage.queues.queries.lookup import find_messages
+from deadletters.triage.queues.queries.messages import QueuedMessage
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url
 from deadletters.web.common.params import allow_params
+from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
 MAX_ROWS = 10
@@ -30,7 +37,7 @@ MAX_ROWS = 10
 @require_safe
 @allow_params("q")
 def search(request: HttpRequest) -> HttpResponse:
-    """Find subjects and letters, whatever their status. A single match, or error text alone, leads to its own page."""
+    """Find subjects, letters and queued messages. A single match, or error text alone, leads to its own page."""
     text, now = request.GET.get("q", "").strip(), timezone.now()
     try:
         filters = LetterFilter.parse({"q": text[:MAX_TEXT]})  # The beginning of a pasted error is enough to find it.
@@ -40,6 +47,7 @@ def search(request: HttpRequest) -> HttpResponse:
         return redirect("deadletters:letter_list")
 
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
+    queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     by_id = letters.rows if filters.exact_id else []
     # An imported message's ID is stored as a hash unless it is a UUID with hyphens. A masked ID must not be confirmed.
@@ -50,12 +58,37 @@ def search(request: HttpRequest) -> HttpResponse:
         letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows = list({row.letter.pk: row for row in (*by_id, *letters.rows)}.values())
 
-    if not subjects.rows and by_id and len(rows) == 1:
-        return redirect(rows[0].letter)
-    if not (subjects.rows or by_id or is_unknown_id) and rows:
-        return redirect(get_list_url(filters))
-    if not rows and len(subjects.rows) == 1 and (subject := subjects.rows[0]).id in (text, text.removeprefix("#")):
-        return redirect(reverse("deadletters:subject_detail", query={"type": subject.type, "id": subject.id}))
+    letters_url = None if is_unknown_id else get_list_url(filters)
+    if by_id:
+        letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
+    if queued.value and not queued.value.is_timed_out:
+        # The recovery of a letter that was found is no second result.
+        letter_ids = {row.letter.pk for row in rows}
+        found = [each for page in queued.value.pages for each in page.rows if each.dead_letter_id not in letter_ids]
+        if url := _choose_only_result(text, subjects.rows, found, has_letters=bool(rows), letters_url=letters_url):
+            return redirect(url)
     subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
     context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
-    return render(request, "deadletters/search.html", context | {"all_letters_url": get_list_url(filters)})
+    return render(
+        request, "deadletters/search.html", context | {"all_letters_url": get_list_url(filters), "queued": queued}
+    )
+
+
+def _choose_only_result(
+    text: str,
+    subjects: Sequence[SubjectRow],
+    messages: Sequence[QueuedMessage],
+    *,
+    has_letters: bool,
+    letters_url: str | None,
+) -> str | None:
+    """Return the page of the results if they are all letters, or one subject or message. Otherwise return None."""
+    if has_letters:
+        return None if subjects or messages else letters_url
+    if len(subjects) + len(messages) != 1:
+        return None
+    if messages:
+        return reverse("deadletters:message_detail", args=[SHORT_NAMES[messages[0].source], messages[0].id])
+    if subjects[0].id not in (text, text.removeprefix("#")):
+        return None
+    return reverse("deadletters:subject_detail", query={"type": subjects[0].type, "id": subjects[0].id})

@@ -29,11 +29,16 @@ from deadletters.base.display.sections import Section, load_section
 from deadletters.base.exceptions import error_message
 from deadletters.base.fields import ReasonField
 from deadletters.base.filters import AffectedFilter, Cursor, LetterFilter, SubjectFilter
-from deadletters.base.rights import explain_selection_refusal, get_allowed_sources
+from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.subjects import fields as subject_fields
 from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects import scan
-from deadletters.contents.subjects.queries import get_subject_key, select_subject_letters
+from deadletters.contents.subjects.queries import (
+    get_subject_key,
+    list_subject_queues,
+    names_subject,
+    select_subject_letters,
+)
 from deadletters.contents.subjects.rules import load_rules
 from deadletters.erasure import services as erasure
 from deadletters.models import RecoveryStatus
@@ -44,6 +49,8 @@ from deadletters.triage.letters.queries import counts
 from deadletters.triage.letters.queries.detail import get_notes
 from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.triage.letters.queries.sources import check_source
+from deadletters.triage.letters.services.notes import explain_subject_refusal
+from deadletters.triage.queues.queries.messages import MessagePage, get_first_messages
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -53,6 +60,7 @@ from deadletters.web.common.params import allow_params
 from queues.masking.text import mask_subject
 
 MAX_NAME_LENGTH = 1_000
+MAX_QUEUED = 10
 MAX_UNSEEN = 10_000
 """The letters that wait for the subject rules are counted up to this number."""
 
@@ -128,7 +136,7 @@ def affected_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 @allow_params("type", "id", "after")
 def subject(request: HttpRequest) -> HttpResponse:
-    """Show a subject's errors, related subjects, notes, letters and history."""
+    """Show a subject's queued messages, errors, related subjects, notes, letters and history."""
     subject_type, subject_id = _get_subject_or_404(request)
     try:
         after = Cursor.parse(request.GET["after"]) if request.GET.get("after") else None
@@ -232,12 +240,21 @@ def _get_context(
         "recoverable": counts.sum_statuses(_count_permitted(request, permissions.RECOVER, key, by_status)).recoverable,
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,
+        "queued": load_section("queued messages", lambda: _list_queued(subject_type, subject_id)),
         "related_notes": get_related_notes([row.letter.pk for row in page.rows]),
         "timeline": subject_detail.get_timeline(page.rows),
         "streams": subject_detail.get_streams(page.rows),
         "filters": filters,
         "commands": cli_hints.for_list(request, filters) if filters else (),
     }
+
+
+def _list_queued(subject_type: str, subject_id: str) -> list[MessagePage]:
+    condition = names_subject(subject_type, subject_id)
+    pages = [
+        get_first_messages(source, condition, MAX_QUEUED) for source in list_subject_queues(subject_type, subject_id)
+    ]
+    return [page for page in pages if page.rows]
 
 
 def _count_permitted(
@@ -253,7 +270,7 @@ def _count_permitted(
 
 def _get_notes_context(request: HttpRequest, subject_type: str, subject_id: str) -> dict[str, Any]:
     key = get_subject_key(subject_type, subject_id)
-    refusal = explain_selection_refusal(request.user, permissions.TRIAGE, select_subject_letters(key))
+    refusal = explain_subject_refusal(request.user, subject_type, subject_id)
     return {
         "refusal": refusal,
         "notes": get_notes(subject_key=key),

@@ -128,6 +128,8 @@ ACCESS_RULES = {
     "message_run_now": page_action(permissions.RECOVER),
     "message_stop": page_action(permissions.TRIAGE),
     "message_dead_letter": page_action(permissions.TRIAGE),
+    "message_bulk_confirm": page_action(permissions.RECOVER, permissions.TRIAGE),
+    "message_bulk_apply": page_action(permissions.RECOVER, permissions.TRIAGE),
     "audit_list": page(),
     "audit_export": download(),
 }

@@ -22,7 +22,7 @@ from queues.models import Destination, Perspective, Stream
 from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.html import get_form_data, select_one
 from tests.support.letter_page import get_hidden_fields
-from tests.support.urls import get_url
+from tests.support.urls import get_url, message_id
 
 EXPORTS = ("letter_list_export", "letter_export", "audit_export", "affected_export")
 """GET endpoints that are audited because they export data."""
@@ -56,6 +56,13 @@ def group_merge_request(page, _letter):
 
 def message_request(name, /, **data):
     return lambda _page, _letter: (get_url(name), {"reason": "endless loop", "digest": get_digest(1, False), **data})
+
+
+def message_bulk_request(page, _letter):
+    confirmation = page.post(
+        get_url("message_bulk_confirm"), {"action": "dead_letter", "scope": "selected", "message": message_id()}
+    )
+    return get_url("message_bulk_apply"), get_form_data(confirmation, "#bulk-confirm") | {"reason": "wrong mail"}
 
 
 def restore_request(_page, _letter):
@@ -179,6 +186,7 @@ REQUEST_BUILDERS = {
     "message_run_now": message_request("message_run_now"),
     "message_stop": message_request("message_stop"),
     "message_dead_letter": message_request("message_dead_letter"),
+    "message_bulk_apply": message_bulk_request,
     "source_add": lambda _page, _letter: ("/sources/add", {"name": "billing"}),
     "source_rotate": lambda _page, _letter: (get_url("source_rotate"), {"grace_hours": 1, "newest_token_id": 0}),
     "source_revoke": revoke_request,

@@ -73,6 +73,7 @@ def create_messages_in_every_state() -> dict[str, list[UUID]]:
             create(59, stream_id=blocked),
         ],
         "paused": [create(-4, message_type=paused_type)],
+        "retrying": [create(30, failing_since=from_now(minutes=-2))],
         "delayed": [create(60)],
         "stopped": [create_message(scheduled_for=STOPPED_UNTIL, stream_id=blocked)],
     }

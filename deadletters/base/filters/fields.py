@@ -114,6 +114,14 @@ class ChoiceField(TextField):
         return str(self.choices.get(value, value))
 
 
+class SubjectField(PatternField):
+    """A subject, as type:id. Only the ID may contain colons."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        errors = {"invalid": _("Enter a subject as type:id, for example order:42.")}
+        super().__init__(r"[^:]*:.*", max_length=2 * MAX_NAME + 1, error_messages=errors, **kwargs)
+
+
 class StreamField(TextField):
     """The name or ID of a stream."""
 

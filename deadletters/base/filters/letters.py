@@ -22,6 +22,7 @@ from deadletters.base.filters.fields import (
     OwnerField,
     PatternField,
     StreamField,
+    SubjectField,
     TextField,
     parse_uuid,
 )
@@ -129,15 +130,7 @@ class LetterFilter(TimeRangeFilter):
     destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
     stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME, help_text=_("Stream name or ID")))
-    subject: str = term(
-        PatternField(
-            r"[^:]*:.*",
-            label=_("Subject"),
-            help_text=_("Business object, as type:id"),
-            max_length=2 * MAX_NAME + 1,
-            error_messages={"invalid": _("Enter a subject as type:id, for example order:42.")},
-        )
-    )
+    subject: str = term(SubjectField(label=_("Subject"), help_text=_("Business object, as type:id")))
     group: str = term(IdField(label=_("Group"), help_text=_("Group ID")))
     fingerprint: str = term(
         PatternField(

@@ -3,16 +3,27 @@
 from dataclasses import dataclass
 from uuid import UUID
 
+from django import forms
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.filters.base import ListFilter, term
-from deadletters.base.filters.fields import MAX_NAME, ChoiceField, IdField, StreamField, TextField, parse_uuid
+from deadletters.base.filters.fields import (
+    MAX_NAME,
+    ChoiceField,
+    IdField,
+    StreamField,
+    SubjectField,
+    TextField,
+    parse_uuid,
+)
 from deadletters.base.filters.pagination import NumberedCursor, StreamCursor
 from queues.core.messages import find_stream_ids
+from queues.masking.text import mask_subject
 
 MESSAGE_STATES = {
     "in_flight": _("In flight"),
     "waiting": _("Waiting"),
+    "retrying": _("Retrying"),
     "delayed": _("Delayed"),
     "stopped": _("Stopped manually"),
     "held": _("Blocked by a dead letter"),
@@ -26,12 +37,21 @@ class MessageFilter(ListFilter):
 
     after: NumberedCursor | None = None
     state: str = term(ChoiceField(MESSAGE_STATES, label=_("State")))
+    payload: str = term(
+        TextField(label=_("Value in the payload"), widget=forms.TextInput({"placeholder": _("1042 or order=1042")}))
+    )
+    subject: str = term(SubjectField(label=_("Subject"), widget=forms.TextInput({"placeholder": _("order:1042")})))
     stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME))
     q: str = term(IdField(label=_("Message ID")))
 
     title = _("Messages")
     unfiltered_title = _("All messages")
     cursor_class = NumberedCursor
+
+    @property
+    def names_secret(self) -> bool:
+        subject_type, _colon, subject_id = self.subject.partition(":")
+        return super().names_secret or mask_subject(subject_type, subject_id) != subject_id
 
     @property
     def message_id(self) -> UUID | None:

@@ -6,38 +6,20 @@ This decodes payloads. A page that does not show them uses `payloads.page_errors
 import math
 import time
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
-from itertools import accumulate
-from typing import Any
+from collections.abc import Collection, Sequence
 from uuid import UUID
 
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, Q
 
-from deadletters.contents.payloads.letters import (
-    LETTERS_PER_QUERY,
-    MAX_JSON_LENGTH,
-    PARAMETERS,
-    SMALL_BYTES,
-    mask_column,
-    mask_letter,
-    read_batch,
-    read_letters,
-    select_json,
-    select_payload,
-    select_size,
-)
-from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.contents.payloads.bodies import find_large_bodies, read_bodies
+from deadletters.contents.payloads.letters import LETTERS_PER_QUERY, mask_letter, read_batch, read_letters
 from deadletters.models import DeadLetter
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.core.sources import PERSPECTIVES
 from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 from queues.masking.text import mask_text
-from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent
+from queues.models.messages import MODELS
 
 PAGE_SECONDS = 2
-LARGE_BYTES_PER_PAGE = 100_000
-"""Queued messages are not indexed, so a list of them also reads bodies over `SMALL_BYTES`, up to this total."""
-_MODELS: dict[str, Any] = {INBOX: InboxMessage, OUTBOX: OutboxMessage, PERSPECTIVES: PerspectiveEvent}
-_BODY_MODELS: dict[str, Any] = _MODELS | {PERSPECTIVES: StoredEvent}
 
 
 def load_letter_secrets(
@@ -111,9 +93,9 @@ def load_message_secrets(
 
 def find_payloads(source: str, message_ids: Collection[UUID]) -> tuple[dict[UUID, UUID], dict[UUID, UUID]]:
     """Return where the original payloads are: the IDs of queued bodies and the IDs of letters, each by message ID."""
-    if not message_ids or source not in _MODELS:
+    if not message_ids or source not in MODELS:
         return {}, {}
-    rows = _MODELS[source].objects.filter(pk__in=message_ids)
+    rows = MODELS[source].objects.filter(pk__in=message_ids)
     # With F(), because Django 5.2.0 drops a repeated field name.
     queued = rows.values_list("pk", F("event_id" if source == PERSPECTIVES else "pk"), "dead_letter_id")
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
@@ -133,40 +115,12 @@ def load_body_secrets(
     if not body_ids:
         return {}
     deadline = time.monotonic() + seconds
-    readable = set(body_ids) - _find_large_bodies(source, body_ids) if skip_large else body_ids
+    readable = set(body_ids) - find_large_bodies(source, body_ids) if skip_large else body_ids
     secrets = {}
-    for body_id, body_secrets in _read_bodies(source, readable):
-        secrets[body_id] = body_secrets
+    for body in read_bodies(source, readable):
+        secrets[body.id] = Secrets(body.payload, body.metadata)
         if time.monotonic() >= deadline:
             break
     else:
         secrets = dict.fromkeys(readable, Secrets()) | secrets  # An event can be missing.
     return dict.fromkeys(body_ids, UNKNOWN_SECRETS) | secrets
-
-
-def _find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
-    """Return the bodies that do not fit in `LARGE_BYTES_PER_PAGE`."""
-    bodies = _BODY_MODELS[source].objects.filter(pk__in=body_ids).annotate(size=select_size("event_data", "metadata"))
-    sizes = dict(bodies.filter(size__gt=SMALL_BYTES).order_by("size", "pk").values_list("pk", "size"))
-    return {pk for pk, total in zip(sizes, accumulate(sizes.values()), strict=True) if total > LARGE_BYTES_PER_PAGE}
-
-
-def _read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID, Secrets]]:
-    """Read the small bodies with one query, and each large one with another."""
-    model, type_field = _BODY_MODELS[source], "event_type" if source == PERSPECTIVES else "message_type"
-
-    def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
-        payload = select_payload(F("event_data"), length + 1)
-        metadata = select_json(F("metadata"), min(length, MAX_JSON_LENGTH) + 1)
-        rows: QuerySet[Any] = model.objects.filter(pk__in=ids)
-        return rows.values_list("pk", type_field, PARAMETERS, payload, metadata)
-
-    for row in select(body_ids, SMALL_BYTES):
-        pk, _message_type, _parameters, data, metadata = row
-        is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
-        bodies = select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]
-        for pk, message_type, parameters, data, metadata in bodies:
-            payload = mask_payload(
-                data or b"", source=source, message_type=message_type, metadata=metadata, parameters=parameters
-            )
-            yield pk, Secrets(payload, mask_column(metadata))

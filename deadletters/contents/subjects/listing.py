@@ -15,8 +15,8 @@ from django.db.models.functions import MD5, Cast, Concat, Left
 from deadletters.base.digests import get_sort_salt
 from deadletters.base.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.contents.payloads.letters import get_view_version
-from deadletters.contents.subjects.queries import count_by_subject
-from deadletters.models import DeadLetter, RecoveryStatus, SubjectCount
+from deadletters.contents.subjects.queries import count_by_subject, list_queued_types
+from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount
 from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
@@ -56,13 +56,17 @@ SELECT subject_key, type, id, n, sort_key
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectRow:
-    """A subject and its non-zero letter counts by recovery status. `latest` is the letter that failed last."""
+    """A subject and its non-zero letter counts by recovery status. `latest` is the letter that failed last.
+
+    `is_queued` says that a queued message names it. It is set only for a subject that was searched by its whole ID.
+    """
 
     key: UUID
     type: str
     id: str
     by_status: Mapping[int, int]
     latest: DeadLetter | None = None
+    is_queued: bool = False
 
     @property
     def open(self) -> int:
@@ -89,17 +93,13 @@ def get_top_subjects_by_type() -> Sequence[tuple[str, list[SubjectRow]]]:
 def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     """Return the subjects that match a type and an ID prefix, most open letters first.
 
-    A subject whose whole ID matches comes first, even if it has no open letters. Without a type filter, the search
-    term may start with a type, as in "order 1042" or "order:1042".
+    A subject whose whole ID matches comes first, even if it has only notes or queued messages. Without a type filter,
+    the search term may start with a type, as in "order 1042" or "order:1042".
     """
     if filters.names_secret:
         return CursorPage(rows=[])
     exact = _find_exact(filters)
-    if filters.q.startswith("#"):
-        exact += _find_exact(replace(filters, q=filters.q[1:]))
-    if (split := _split_search(filters)) != filters:
-        filters = split
-        exact += _find_exact(filters)
+    filters = _split_search(filters)
     subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0)
     if filters.type:
         subjects = subjects.alias(type_prefix=Left("type", TYPE_PREFIX))
@@ -132,9 +132,10 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     if len(matches) > filters.size:
         last = matches[filters.size - 1]
         cursor = CountCursor(count=last.n, id=last.sort_key)
-    by_key = {subject.subject_key: subject for subject in exact + matches[: filters.size]}
+    exact_keys = {row.key for row in exact}
+    others = _build_rows([subject for subject in matches[: filters.size] if subject.subject_key not in exact_keys])
     return CursorPage(
-        rows=[row for row in _build_rows(list(by_key.values())) if row.total],
+        rows=[*exact, *(row for row in others if row.total)],
         next=cursor,
         truncated=bool(filters.q) and subjects[SCAN_LIMIT:].exists(),
         scan_limit=SCAN_LIMIT,
@@ -161,17 +162,36 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     return replace(filters, type=types[0], q=match["id"] or "") if types else filters
 
 
-def _find_exact(filters: SubjectFilter) -> list[Row]:
-    """Return rows for the subjects that could have the search term as their ID. Secret IDs never match."""
+def _find_exact(filters: SubjectFilter) -> list[SubjectRow]:
+    """Return the subjects whose whole ID is the search term, or its part after a type. Secret IDs never match."""
     if not filters.q or filters.after:
         return []
-    types = [filters.type] if filters.type else [name for name in _list_types() if len(name) < TYPE_PREFIX]
+    known_types = {filters.type} if filters.type else {name for name in _list_types() if len(name) < TYPE_PREFIX}
+    candidates: dict[tuple[str, str], bool] = {}
+    for word, subject_id in _list_readings(filters):
+        queued_types = list_queued_types(subject_id)
+        for name in sorted(known_types.union(queued_types, [word]) - {""}):
+            has_word = not word or (name.lower() == word.lower() and mask_text(name) == name)
+            if has_word and filters.type in ("", name) and mask_subject(name, subject_id) == subject_id:
+                candidates[name, subject_id] = name in queued_types
     sql = """
-        SELECT deadletters_subject_key(type, %(id)s) AS subject_key, type, %(id)s::text AS id
-          FROM unnest(%(types)s::text[]) type
+        SELECT deadletters_subject_key(type, id) AS subject_key, type, id
+          FROM unnest(%s::text[], %s::text[]) AS c(type, id)
     """
-    candidates = fetch_all(sql, {"types": types, "id": filters.q})
-    return [candidate for candidate in candidates if mask_subject(candidate.type, filters.q) == filters.q]
+    rows = _build_rows(fetch_all(sql, [[name for name, _id in candidates], [pk for _name, pk in candidates]]))
+    noted = set(Note.objects.filter(subject_key__in=[row.key for row in rows]).values_list("subject_key", flat=True))
+    rows = [replace(row, is_queued=candidates[row.type, row.id]) for row in rows]
+    return [row for row in rows if row.total or row.is_queued or row.key in noted]
+
+
+def _list_readings(filters: SubjectFilter) -> list[tuple[str, str]]:
+    """Return the types and IDs that a search term can mean. An empty type stands for any."""
+    readings = [("", filters.q)]
+    if filters.q.startswith("#"):
+        readings.append(("", filters.q[1:]))
+    if not filters.type and (match := _TYPE_AND_ID.fullmatch(filters.q)) and match["id"]:
+        readings.append((match["type"], match["id"]))
+    return readings
 
 
 def _build_rows(subjects: Sequence[Row]) -> Sequence[SubjectRow]:

@@ -4,7 +4,7 @@ import json
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db.models import OuterRef
@@ -241,45 +241,51 @@ class Store:
         return {*current_ids, *filter(None, original_ids)}
 
 
+class ManualMove(NamedTuple):
+    """A message that an operator dead-letters.
+
+    Attributes:
+        reason: A `FailureReason` value, or None if it is unknown.
+        blocks_stream: Whether the letter blocks its stream. None uses the source's default.
+        is_outcome_unknown: As in `FailedMessage`.
+    """
+
+    message_id: UUID
+    reason: int | None = None
+    blocks_stream: bool | None = None
+    is_outcome_unknown: bool = False
+
+
 def move_manually(
-    source: str,
-    source_id: UUID,
-    *,
-    reason: int | None,
-    error: str,
-    blocks_stream: bool | None,
-    is_outcome_unknown: bool = False,
-) -> UUID | None:
-    """Dead-letter a message at an operator's request, even if a drainer has claimed it.
+    source: str, messages: Sequence[ManualMove], *, error: str, is_held: bool = False
+) -> dict[UUID, UUID]:
+    """Dead-letter messages at an operator's request, even if a drainer has claimed them.
 
     Args:
         source: The queue table.
-        source_id: The message id.
-        reason: A `FailureReason` value, or None if it is unknown.
-        error: The operator's explanation. The message's last stored error is appended.
-        blocks_stream: Whether the letter blocks its stream. None uses the source's default.
-        is_outcome_unknown: As in `FailedMessage`.
+        messages: The messages.
+        error: The operator's explanation. Each message's last stored error is appended.
+        is_held: New letters start with a person's hold. It does not apply to a letter that exists already.
 
     Returns:
-        The letter id, or None if the message has already left the queue.
+        Letter ids by message id. Messages that have already left the queue are omitted.
     """
-    move = {
-        "dead_letter_id": str(uuid7()),
-        "source_id": str(source_id),
-        "failure_reason": int(FailureReason.UNKNOWN if reason is None else reason),
-        "source_reason": SourceReason.TASK_INTERRUPTED if is_outcome_unknown else None,
-        "error_text": error,
-        "cause": str(Cause.OPERATOR),
-        "include_stored_error": True,
-        "blocks_stream": blocks_stream,
-    }
-    rows = fetch_all(
-        "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)",
-        [source, json.dumps([move]), conf().generation],
-    )
-    letter_ids: list[UUID] = [row.dead_letter_id for row in rows]
-    scan.apply_on_arrival(letter_ids)
-    return letter_ids[0] if letter_ids else None
+    shared = {"error_text": error, "cause": str(Cause.OPERATOR), "include_stored_error": True, "is_held": is_held}
+    moves = [
+        {
+            **shared,
+            "dead_letter_id": str(uuid7()),
+            "source_id": str(message.message_id),
+            "failure_reason": int(FailureReason.UNKNOWN if message.reason is None else message.reason),
+            "source_reason": SourceReason.TASK_INTERRUPTED if message.is_outcome_unknown else None,
+            "blocks_stream": message.blocks_stream,
+        }
+        for message in messages
+    ]
+    sql = "SELECT * FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)"
+    letter_ids = dict(fetch_all(sql, [source, json.dumps(moves), conf().generation]))
+    scan.apply_on_arrival(list(letter_ids.values()))
+    return letter_ids
 
 
 def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:

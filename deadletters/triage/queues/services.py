@@ -1,10 +1,12 @@
 """Operator actions on queued messages and blocked streams. Each is authorized and audited in one transaction."""
 
+from collections.abc import Collection, Iterable
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
+from django.db.models import F, Q
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -13,16 +15,20 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import reason_required
 from deadletters.common.text import make_storable
 from deadletters.lifecycle.transitions import ignore_etas
-from deadletters.models import DeadLetter
-from deadletters.triage.letters.store import Store, move_manually
+from deadletters.models import DeadLetter, Disposition
+from deadletters.triage.letters.actions import ACTIONS, TRIAGE_COLUMNS
+from deadletters.triage.letters.services.triage import save_values
+from deadletters.triage.letters.store import ManualMove, Store, move_manually
 from deadletters.triage.queues.pauses import get_affected_sources
-from deadletters.triage.queues.queries.messages import MODELS, get_handler
+from deadletters.triage.queues.queries.effects import blocks_stream, is_redelivery, select_facts
+from deadletters.triage.queues.queries.messages import get_handler
 from queues import hooks
-from queues.core.dead_letters import CONNECTOR_PREFIX, RecoveryAttempt
+from queues.core.dead_letters import RecoveryAttempt
 from queues.core.outcomes import FailureReason, OutcomeKind
-from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import Queue
+from queues.db import Row
 from queues.models import Source, Stream
+from queues.models.messages import MODELS
 from queues.store import controls
 from queues.store.controls import RunNowResult, StopResult
 from queues.workers import wakeups
@@ -46,7 +52,7 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
         raise ObjectDoesNotExist(str(message_id))
     if result is not RunNowResult.IN_FLIGHT:
         ignore_etas(letter_ids)  # The deadlines of a recovery move with its message.
-        _audit(actor, "run_now", source, message_id, before, {"outcome": str(result)}, reason)
+        _audit(actor, "run_now", source, before, result, reason)
         wakeups.wake(source)
     return result
 
@@ -67,21 +73,18 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
     result = controls.stop(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
-    if result is StopResult.REVOKED and _is_redelivery(source, before):
+    if result is StopResult.REVOKED and is_redelivery(source, getattr(before, "destination", None)):
         # This rolls back. Without its lease, the message would look unsent.
         raise ValidationError(_("Not stopped: a worker has claimed this recovery, and may have published it."))
     if result is not StopResult.ALREADY:
-        _audit(actor, "stop", source, message_id, before, {"outcome": str(result)}, reason)
+        _audit(actor, "stop", source, before, result, reason)
         wakeups.wake(source)  # Revoking a stream lease also released its other messages.
     return result
 
 
 @transaction.atomic
 def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUID:
-    """Dead-letter a waiting or in-flight message and return the letter's id.
-
-    The letter's error text is `reason`, followed by the message's last error. The letter gets a warning if a non-atomic
-    handler may have started, or a connector's recovery may have been published.
+    """Dead-letter a waiting or in-flight message and return the letter's id. See `move_locked`.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
@@ -89,35 +92,72 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
         ObjectDoesNotExist: The message is no longer queued.
     """
     authorize_ignoring_limits(user, permissions.TRIAGE)
-    reason = _clean_reason(reason)
-    if not reason:
-        raise reason_required(_("to dead-letter a message"))
+    reason = clean_required_reason(reason)
     actor, before = _authorize_message(user, permissions.TRIAGE, source, message_id)
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     controls.lock_message_stream(source, message_id)
-    columns = ("stream_id", "cycle", "lease_token", "suspect", "started_at", "failure_reason")
-    row = MODELS[source]._default_manager.select_for_update().values_list(*columns, named=True).get(pk=message_id)
-    handler = _get_handler(source, message_id)
-    has_started = row.started_at is not None or row.failure_reason == FailureReason.LEASE_EXPIRED
-    stream = Stream.objects.filter(queue=source, stream_id=row.stream_id)
-    is_claimed = has_started or row.suspect or row.lease_token or stream.exclude(lease_token=None).exists()
-    letter_id = move_manually(
-        source,
-        message_id,
-        reason=before.failure_reason,
-        error=reason,
-        blocks_stream=handler.after_death is AfterDeath.HOLD if handler else None,
-        is_outcome_unknown=has_started and source != Source.OUTBOX and not (handler and handler.atomic),
-    )
-    if letter_id is None:
-        raise ObjectDoesNotExist(str(message_id))
-    if is_claimed and _is_redelivery(source, before):
-        outcome = OutcomeKind.UNCONFIRMED
-        Store().settle([RecoveryAttempt(dead_letter_id=letter_id, source=source, cycle=row.cycle, outcome=outcome)])
+    MODELS[source].objects.select_for_update().only("position").get(pk=message_id)
+    return move_locked(source, [message_id], actor, reason)[message_id]
+
+
+def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason: str) -> dict[UUID, UUID]:
+    """Dead-letter messages, hold their letters and audit that. Return the letters' ids by message id.
+
+    A letter's error text is `reason`, followed by the message's last error. It gets a warning if a non-atomic handler
+    may have started, or a connector's recovery may have been published. The caller checks the permission, and locks the
+    messages after their streams and any letters.
+    """
+    if not message_ids:
+        return {}
+    columns = ("cycle", "lease_token", "suspect", "started_at", "failure_reason", "attempts", "scheduled_for")
+    rows = list(select_facts(source, MODELS[source].objects.filter(pk__in=message_ids), *columns))
+    unconfirmed = [
+        RecoveryAttempt(
+            dead_letter_id=row.dead_letter_id, source=source, cycle=row.cycle, outcome=OutcomeKind.UNCONFIRMED
+        )
+        for row in rows
+        if row.dead_letter_id and is_redelivery(source, row.lane) and _was_claimed(source, row)
+    ]
+    moves = [
+        ManualMove(row.pk, row.failure_reason, blocks_stream(source, row), _may_have_run(source, row)) for row in rows
+    ]
+    letter_ids = move_manually(source, moves, error=reason, is_held=True)
+    if unconfirmed:
+        Store().settle(unconfirmed)
+    _hold_earlier_letters(letter_ids.values(), actor, reason)
+    entries = [
+        {**describe_message(source, row), "dead_letter_id": letter_ids[row.pk], "after": {"source": source}}
+        for row in rows
+    ]
+    log.record_many(entries, actor=actor, action="dead_letter", reason=reason)
     wakeups.wake(source)
     hooks.wake()
-    _audit(actor, "dead_letter", source, message_id, before, {}, reason, dead_letter_id=letter_id)
-    return letter_id
+    return letter_ids
+
+
+def _has_started(row: Row) -> bool:
+    return row.started_at is not None or row.failure_reason == FailureReason.LEASE_EXPIRED
+
+
+def _may_have_run(source: str, row: Row) -> bool:
+    """Return True if an attempt has started that cannot have been rolled back."""
+    handler = get_handler(source, row.lane) if _has_started(row) else None
+    return _has_started(row) and source != Source.OUTBOX and not (handler and handler.atomic)
+
+
+def _was_claimed(source: str, row: Row) -> bool:
+    leased = Stream.objects.filter(queue=source, stream_id=row.stream_id).exclude(lease_token=None)
+    return bool(_has_started(row) or row.suspect or row.lease_token or (row.stream_id and leased.exists()))
+
+
+def _hold_earlier_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> None:
+    """Hold the letters that the move has reopened. A new letter is held from the start."""
+    hold = ACTIONS["hold"]
+    # As an annotation, the disposition cannot lead the planner away from the primary key.
+    letters = DeadLetter.objects.filter(pk__in=letter_ids).alias(disposition=F("operator_disposition") + 0)
+    letters = letters.filter(~Q(disposition=Disposition.HOLD_INDEFINITELY) | Q(held_by_group__isnull=False))
+    if unheld := [letter for letter in letters.only(*TRIAGE_COLUMNS) if not hold.get_obstacle(letter)]:
+        save_values(unheld, hold.get_values(), actor, reason)
 
 
 @transaction.atomic
@@ -140,7 +180,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
         dead_letter_id=held_by,
         before=before,
         after={},
-        reason=_clean_reason(reason),
+        reason=clean_reason(reason),
     )
     wakeups.wake(Queue.named(queue).source)
     return True
@@ -149,47 +189,32 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
 def _authorize_message(user: Any, permission: str, source: str, message_id: UUID) -> tuple[Actor, Any]:
     """Return the actor, and the message as it is before the action."""
     authorize_ignoring_limits(user, permission)
-    columns = ("attempts", "delays", "releases", "scheduled_for", "dead_letter_id", "failure_reason")
-    queued = MODELS[source]._default_manager.filter(pk=message_id, processed_at=None)
+    columns = ("attempts", "scheduled_for", "dead_letter_id")
+    queued = MODELS[source].objects.filter(pk=message_id, processed_at=None)
     message: Any = queued.only(*columns, *(["destination"] if source == Source.OUTBOX else [])).get()
     sources = get_affected_sources(source, getattr(message, "destination", None) or None)
     return authorize(user, permission, sources=sources), message
 
 
-def _is_redelivery(source: str, message: Any) -> bool:
-    return source == Source.OUTBOX and (message.destination or "").startswith(CONNECTOR_PREFIX)
+def describe_message(source: str, message: Any) -> dict[str, Any]:
+    """Return the part of an audit entry that names a message and its state before the action."""
+    before = {"source": source, "attempts": message.attempts, "scheduled_for": message.scheduled_for.isoformat()}
+    return {"message_id": message.pk, "before": before}
 
 
-def _get_handler(source: str, message_id: UUID) -> Handler | None:
-    if source == Source.OUTBOX:
-        return None
-    column = "message_type" if source == Source.INBOX else "perspective_name"
-    name = MODELS[source]._default_manager.filter(pk=message_id).values_list(column, flat=True).first()
-    return get_handler(source, str(name))
-
-
-def _audit(
-    actor: Actor,
-    action: str,
-    source: str,
-    message_id: UUID,
-    before: Any,
-    after: dict[str, Any],
-    reason: str,
-    *,
-    dead_letter_id: UUID | None = None,
-) -> None:
-    due_at = before.scheduled_for.isoformat()
+def _audit(actor: Actor, action: str, source: str, message: Any, outcome: str, reason: str) -> None:
+    after = {"source": source, "outcome": str(outcome)}
     log.record(
-        actor=actor,
-        action=action,
-        message_id=message_id,
-        dead_letter_id=dead_letter_id,
-        before={"source": source, "attempts": before.attempts, "scheduled_for": due_at},
-        after={"source": source, **after},
-        reason=_clean_reason(reason),
+        actor=actor, action=action, **describe_message(source, message), after=after, reason=clean_reason(reason)
     )
 
 
-def _clean_reason(reason: str) -> str:
+def clean_required_reason(reason: str) -> str:
+    """Return the reason for dead-lettering messages. Raises ValidationError if it is blank."""
+    if not (reason := clean_reason(reason)):
+        raise reason_required(_("to dead-letter a message"))
+    return reason
+
+
+def clean_reason(reason: str) -> str:
     return make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON_LENGTH]

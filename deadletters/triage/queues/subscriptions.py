@@ -16,7 +16,7 @@ from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_COLUMNS
 from deadletters.triage.letters.services.bulk import BATCH_ROWS
 from deadletters.triage.letters.services.triage import save_values
-from deadletters.triage.letters.store import move_manually
+from deadletters.triage.letters.store import ManualMove, move_manually
 from queues.core.sources import PERSPECTIVES
 from queues.db import fetch_all, set_lock_timeout
 from queues.models import DeadLetterSubscription, Perspective
@@ -118,7 +118,7 @@ def _give_up_letters(perspective: Perspective, missing: MissingSubscription, act
     # No drainer would ever finish these recoveries.
     recoveries = perspective.queued_events.filter(dead_letter_id__in=_select_letters(missing).values("pk"))
     for work_id, failure_reason in recoveries.order_by("stream_id").values_list("pk", "failure_reason"):
-        move_manually(PERSPECTIVES, work_id, reason=failure_reason, error=_LETTER_REASON, blocks_stream=False)
+        move_manually(PERSPECTIVES, [ManualMove(work_id, failure_reason, blocks_stream=False)], error=_LETTER_REASON)
     for start in range(0, len(letter_ids), BATCH_ROWS):
         letters = DeadLetter.objects.filter(pk__in=letter_ids[start : start + BATCH_ROWS]).only(*TRIAGE_COLUMNS)
         save_values(list(letters), ACTIONS["give_up"].get_values(), actor, _LETTER_REASON)

@@ -1,15 +1,19 @@
 """Forms for actions on queues, streams, destinations and queued messages."""
 
 from typing import Any
+from uuid import UUID
 
 from django import forms
+from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.base.rights import AllowedSources
+from deadletters.triage.queues.bulk import PERMISSIONS
 from deadletters.triage.queues.pauses import MAX_LANE_LENGTH, get_affected_sources
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.forms import ActionForm
+from deadletters.web.common.selection import MATCHING, SELECTED
 from queues.models import PauseKind, Source
 
 PAUSE_SCOPES = {
@@ -98,3 +102,36 @@ class DeadLetterForm(MessageActionForm):
     """Dead-letter a queued message."""
 
     reason = ReasonField(required=True, help_text=_("Becomes the error of the dead letter."))
+
+
+class MessageIdsField(forms.Field):
+    """The IDs of the checked rows."""
+
+    widget = forms.MultipleHiddenInput
+
+    def to_python(self, value: Any) -> list[UUID]:
+        return [forms.UUIDField().clean(text) for text in value or []]
+
+
+class SelectMessagesForm(forms.Form):
+    """An action, and either the checked messages or everything that matches `filter`, the list's query string."""
+
+    action = forms.ChoiceField(choices={name: name for name in PERMISSIONS})
+    scope = forms.ChoiceField(choices={name: name for name in (SELECTED, MATCHING)})
+    message = MessageIdsField(required=False)
+    filter = forms.CharField(required=False)
+
+    def clean(self) -> None:
+        if self.cleaned_data.get("scope") == SELECTED and self.cleaned_data.get("message") == []:
+            raise ValidationError(_("Select at least one message."), code="empty_selection")
+
+
+class BulkMessagesForm(ActionForm):
+    """Confirms or continues an action on many messages. `selection` is the token of a `bulk.Selection`."""
+
+    selection = forms.CharField(widget=forms.HiddenInput)
+    reason = ReasonField()
+
+
+class BulkDeadLetterForm(BulkMessagesForm):
+    reason = ReasonField(required=True, help_text=_("Becomes the error of the dead letters."))

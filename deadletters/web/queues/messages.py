@@ -23,10 +23,11 @@ from deadletters.base.digests import get_digest
 from deadletters.base.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
 from deadletters.base.rights import get_allowed_sources
 from deadletters.triage.letters.queries import timeline
-from deadletters.triage.queues import services
+from deadletters.triage.queues import bulk, services
 from deadletters.triage.queues.pauses import get_affected_sources
 from deadletters.triage.queues.queries.detail import find_letter_id, get_message
-from deadletters.triage.queues.queries.messages import get_page
+from deadletters.triage.queues.queries.effects import get_effects, select_facts
+from deadletters.triage.queues.queries.messages import get_page, get_queued
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
@@ -60,9 +61,16 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
     context = bind_filter_form(request, FILTERS[source]) | {"source": source, "table": SOURCES[source]}
     if filters := context.get("filters"):
         page = get_page(SOURCES[source], filters)
-        context |= {"page": page, "now": page.now}
+        actions = [name for name, permission in bulk.PERMISSIONS.items() if _may_act(request, permission, source)]
+        context |= {"page": page, "now": page.now, "actions": actions}
     template = "_message_list.html" if wants_fragment(request) else "message_list.html"
     return render_list(request, f"deadletters/queues/{template}", context)
+
+
+def _may_act(request: HttpRequest, permission: str, source: str) -> bool:
+    """Return True if the user may act on some messages of a queue. The outbox has the recoveries of every source."""
+    allowed = get_allowed_sources(request.user, permission)
+    return bool(allowed) if source == "outbox" else SOURCES[source] in allowed
 
 
 @require_permission(permissions.VIEW)
@@ -157,7 +165,9 @@ def _render_message(
         # The lease expiry is left out, because it is renewed while nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
         obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
-        version = get_digest(progress, obstacles, message.behind_until, message.event)
+        facts = list(select_facts(SOURCES[source], get_queued(SOURCES[source]).filter(pk=message_id)))
+        effects = get_effects(SOURCES[source], facts, makes_letters=True)
+        version = get_digest(progress, obstacles, message.behind_until, message.event, effects)
         if is_poll and request.headers["X-Version"] == version:
             return HttpResponse(status=HTTPStatus.NO_CONTENT)
         initial = {"digest": message.digest}
@@ -167,6 +177,7 @@ def _render_message(
             "affected_sources": sources,
             "detail": details,
             "message": message,
+            "effects": effects,
             "version": version,
             "forms": {**forms, **(bound_forms or {})},
             "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(sources),

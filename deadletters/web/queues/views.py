@@ -22,7 +22,7 @@ from deadletters.base.rights import get_allowed_sources
 from deadletters.recovery.queries import build_retries
 from deadletters.triage.letters.queries.released import StreamKey, find_released_messages
 from deadletters.triage.queues import pauses, services, subscriptions
-from deadletters.triage.queues.queries import depth, perspectives, streams, workers
+from deadletters.triage.queues.queries import depth, lanes, perspectives, streams, workers
 from deadletters.triage.queues.queries import pauses as pause_queries
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
@@ -101,6 +101,7 @@ def _render_overview(
                 "source": source,
                 "affected_sources": pauses.get_affected_sources(source, ""),
                 "depth": section,
+                "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, now=now)),
                 "total": section.value.total(total) if section.value else total,
                 "pause": active_pauses.value.by_source.get(source) if active_pauses.value else None,
             }

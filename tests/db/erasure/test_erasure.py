@@ -46,7 +46,7 @@ from deadletters.triage.groups import rollup
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
 from deadletters.triage.letters import search, services
 from deadletters.triage.letters.services import retention
-from deadletters.triage.letters.store import move_manually
+from deadletters.triage.letters.store import ManualMove, move_manually
 from queues import Failure, Subject, Terminal, attribute, handles, send
 from queues.models import (
     DeadLetterSubscription,
@@ -134,8 +134,11 @@ def spread_subject(lead, settings, subject_id):
     tasks.roll_up_counts()
     AlertRule.objects.create(name="Summary", kind="spike", threshold=1, minutes=525_600, channel="chat")
     check_rules()
-    move_manually("wh_outbox", OutboxMessage.objects.filter(event_data__body__icontains=NAME)[0].pk, reason=None,
-                  error="The channel is down", blocks_stream=False)  # fmt: skip
+    move_manually(
+        "wh_outbox",
+        [ManualMove(OutboxMessage.objects.filter(event_data__body__icontains=NAME)[0].pk)],
+        error="The channel is down",
+    )
 
     api = APIClient("Leads")
     for path, data in {

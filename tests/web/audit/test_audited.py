@@ -17,7 +17,7 @@ from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-CONFIRMATIONS = {"bulk_confirm"}
+CONFIRMATIONS = {"bulk_confirm", "message_bulk_confirm"}
 """Endpoints that accept POST only because the selection can be too long for a URL."""
 
 

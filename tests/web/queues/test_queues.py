@@ -65,7 +65,7 @@ def test_each_count_links_to_that_many_messages(page):
     links = select(response, "#queue-inbox .queue-states a")
     counts = [int(get_text(link, "b")) for link in links]
     assert counts == [page.get(link["href"]).context["page"].total for link in links]
-    assert sum(counts) == int(get_text(response, "#queue-inbox .queue-total b")) == 11
+    assert sum(counts) == int(get_text(response, "#queue-inbox .queue-total b")) == 12
 
 
 def test_partial_counts_are_marked_and_the_total_stays_exact(page, monkeypatch):

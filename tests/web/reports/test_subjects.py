@@ -164,9 +164,10 @@ def test_note_is_audited_without_the_subject_id(page):
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
-@pytest.mark.parametrize(("subject_id", "text"), [("1", "x" * 4_001), ("purged", "x")], ids=["too long", "no letters"])
-def test_rejected_note_keeps_the_input(page, headers, subject_id, text):
+@pytest.mark.parametrize("subject_id", ["1", "no letters"])
+def test_rejected_note_keeps_the_input(page, headers, subject_id):
     create_order_letter()
+    text = "x" * 4_001
 
     response = page.post(f"/subject/notes?type=order&id={subject_id}", {"text": text}, headers=headers)
 

@@ -10,13 +10,15 @@ LANGUAGE sql STABLE AS $$
        AND starts_with(p_message_type, r.message_type) AND (p_source, p_message_type) <> ('wh_outbox', {{alert_type}})
 $$;
 
--- A recovery that returns without its token gets a new letter, which inherits the count of sends.
+-- A recovery that returns without its token gets a new letter, which inherits the count of sends. A message that a
+-- person has dead-lettered is held from the start, and is no incident.
 CREATE FUNCTION deadletters_note_new_letters() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_incident_letters (rule_id, dead_letter_id, failed_at)
     SELECT r.rule_id, l.dead_letter_id, CASE WHEN l.recovery_attempts = 0 THEN clock_timestamp() END
       FROM new_letters l, deadletters_get_incident_rules(l.source_table, l.message_type) r
-     WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}});
+     WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+       AND (l.cause = 'operator' AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}) IS NOT TRUE;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_note_new_letters AFTER INSERT ON wh_dead_letters

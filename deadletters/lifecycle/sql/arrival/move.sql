@@ -85,6 +85,7 @@ BEGIN
         SELECT DISTINCT ON (m.source_id)
                m.source_id, m.failure_reason, m.source_reason, m.last_reported_error, m.fingerprint, m.fingerprint_version,
                coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts, m.error_class, m.error_code,
+               m.is_held IS TRUE AS is_held,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
                coalesce(m.failure_detail, CASE WHEN m.include_stored_error THEN w.failure_detail END) AS failure_detail,
@@ -95,7 +96,7 @@ BEGIN
           FROM jsonb_to_recordset(p_moves) AS m(
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
-               include_stored_error boolean, source_reason text, error_class text, error_code text)
+               include_stored_error boolean, source_reason text, error_class text, error_code text, is_held boolean)
          CROSS JOIN LATERAL (
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
@@ -120,16 +121,18 @@ BEGIN
            envelope, metadata, envelope_raw, envelope_bytes, source_row, cycle, delays_when_dlq,
            failure_reason, error_text, error_line, failure_detail, cause, attempts_when_dlq,
            error_fingerprint, error_fingerprint_version, dead_lettered_at, first_dead_lettered_at, dead_lettered_by,
-           generation, source_reason, next_recovery_at, error_class, error_code)
+           generation, source_reason, next_recovery_at, error_class, error_code, recovery_status, operator_disposition)
     SELECT m.dead_letter_id, '{{work}}', m.source_id, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
            {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}}, g.cycle, g.delays,
            m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.cause, m.attempts,
            m.fingerprint, m.fingerprint_version, p_now, p_now, p_instance_id,
-           p_generation, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz, m.error_class, m.error_code
+           p_generation, m.source_reason, CASE WHEN NOT m.is_held THEN (v_due_times ->> m.dead_letter_id::text)::timestamptz END,
+           m.error_class, m.error_code, CASE WHEN m.is_held THEN {{RecoveryStatus.HELD}} ELSE {{RecoveryStatus.PENDING}} END,
+           CASE WHEN m.is_held THEN {{Disposition.HOLD_INDEFINITELY}} ELSE {{Disposition.NONE}} END
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, is_new boolean, source_id uuid, failure_reason integer, error_text text,
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint,
-           source_reason text, error_class text, error_code text)
+           source_reason text, error_class text, error_code text, is_held boolean)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
      WHERE m.is_new;
 END $$;
@@ -228,6 +231,7 @@ END $$;
 --     dead_letter_id: the id for a new letter. Another is generated if it is in use.
 --     attempts: the total number of attempts. Defaults to the row's.
 --     include_stored_error: add the error and detail that the row has stored.
+--     is_held: a new letter starts with a person's hold.
 --     blocks_stream: block the message's stream. Defaults to {{blocks_stream}}, or true if it is already blocked.
 -- p_lease_token: move only the messages that are leased with this token, directly or through their stream.
 -- p_force: without a token, also move messages that another instance has leased.

@@ -11,11 +11,13 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize_selection
+from deadletters.audit.log import Actor, authorize_ignoring_limits, authorize_selection
+from deadletters.base.rights import SourceDenied, explain_refusal, explain_selection_refusal, get_allowed_sources
 from deadletters.common.text import make_storable
-from deadletters.contents.subjects.queries import get_subject_key, select_subject_letters
+from deadletters.contents.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
 from deadletters.triage.letters.actions import ACTIONS
+from queues.db import execute
 
 MAX_NOTE = 4_000
 """Maximum length of a note, in characters."""
@@ -55,20 +57,22 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
 
 @transaction.atomic
 def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any) -> Note:
-    """Add a note to a subject. A repeated submission returns the existing note.
+    """Add a note to a subject, which needs no letter. A repeated submission returns the existing note.
 
     Raises:
-        PermissionDenied: The user may not triage any letter of the subject.
-        ValidationError: The text is blank or too long, or the subject has no letters.
+        PermissionDenied: The user may not triage, or see `explain_subject_refusal`.
+        ValidationError: The text is blank or too long.
     """
-    key = get_subject_key(subject_type, subject_id)
-    actor = authorize_selection(user, ACTIONS["note"].permission, select_subject_letters(key))
+    actor = authorize_ignoring_limits(user, ACTIONS["note"].permission)
+    if refusal := explain_subject_refusal(user, subject_type, subject_id):
+        raise SourceDenied(refusal)
     text = clean_note(text)
-    # The lock delays a purge of the subject's last letter until the note is visible to it. It also makes the second
-    # of two concurrent submissions see the first.
+    key = get_subject_key(subject_type, subject_id)
+    # The first lock makes the second of two concurrent submissions see the first. The other delays a purge of the
+    # subject's last letter until the note is visible to it.
+    execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.subject_note'), hashtext(%s))", [key.hex])
     links = DeadLetterSubject.objects.filter(subject_key=key).order_by("dead_letter_id")
-    if links.select_for_update().only("subject_key").first() is None:
-        raise ValidationError(_("This subject has no dead letters, so it cannot have notes."), code="no_letters")
+    links.select_for_update().only("subject_key").first()
 
     if duplicate := find_duplicates(text, actor).filter(subject_key=key).first():
         return duplicate
@@ -76,6 +80,21 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     # The entry outlives a purge of the subject's letters, so it does not name the subject.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note
+
+
+def explain_subject_refusal(user: Any, subject_type: str, subject_id: str) -> str:
+    """Return why a user's limits forbid a note: they cover none of the subject's letters and queues. Otherwise ""."""
+    permission = ACTIONS["note"].permission
+    allowed = get_allowed_sources(user, permission)
+    if allowed.is_all:
+        return ""
+    queues = list_subject_queues(subject_type, subject_id)
+    if any(source in allowed for source in queues):
+        return ""
+    letters = select_subject_letters(get_subject_key(subject_type, subject_id))
+    if letters.exists():
+        return explain_selection_refusal(user, permission, letters)
+    return explain_refusal(user, permission, queues)
 
 
 def select_group_letters(group_id: UUID) -> QuerySet[DeadLetter]:

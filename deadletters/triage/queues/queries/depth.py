@@ -14,10 +14,10 @@ SCAN_LIMIT = 1_000
 """Messages examined in each range of due times: due, future and stopped."""
 COUNT_CAP = 1_000
 
-STATES = ("waiting", "in_flight", "delayed", "held", "paused", "stopped")
+STATES = ("waiting", "in_flight", "retrying", "delayed", "held", "paused", "stopped")
 STATES_BY_RANGE = {
-    "due": {"waiting", "paused", "held", "in_flight"},
-    "future": {"delayed", "held"},
+    "due": {"waiting", "paused", "held", "in_flight", "retrying"},
+    "future": {"delayed", "held", "retrying"},
     "stopped": {"stopped"},
 }
 
@@ -30,7 +30,8 @@ WITH ranges (name, starts_at, ends_before) AS (
 ), scanned AS (
     SELECT r.name AS due_range, w.*
       FROM ranges r CROSS JOIN LATERAL (
-           SELECT w.scheduled_for, w.position, w.stream_id, w.lease_expiry, w.dead_letter_id, w.{lane} AS lane,
+           SELECT w.scheduled_for, w.position, w.stream_id, w.lease_expiry, w.dead_letter_id, w.failing_since,
+                  w.{lane} AS lane,
                   row_number() OVER (ORDER BY w.scheduled_for, w.position) > %(limit)s AS is_over_limit
              FROM {table} w
             WHERE w.processed_at IS NULL AND w.cycle > 0
@@ -59,16 +60,19 @@ WITH ranges (name, starts_at, ends_before) AS (
                 WHEN lease_expiry > %(now)s THEN 'in_flight'
                 WHEN stream_lease_expiry > %(now)s AND is_next AND due_range = 'due' THEN 'in_flight'
                 WHEN due_range = 'stopped' THEN 'stopped'
+                WHEN failing_since IS NOT NULL THEN 'retrying'
                 WHEN held_by IS NOT NULL AND NOT is_next THEN 'held'
                 WHEN due_range = 'future' THEN 'delayed'
-                WHEN 'source' IN (SELECT kind FROM pauses) OR lane IN (SELECT value FROM pauses) THEN 'paused'
+                WHEN is_paused THEN 'paused'
                 ELSE 'waiting'
            END AS state,
            count(*) AS message_count,
-           min(scheduled_for) FILTER (WHERE is_next AND (
+           min(scheduled_for) FILTER (WHERE is_next AND due_range = 'due' AND is_paused IS NOT TRUE AND (
                lane IN (SELECT name FROM unavailable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
                AS oldest_due_at
-      FROM messages GROUP BY 1, 2
+      FROM messages,
+           LATERAL (SELECT 'source' IN (SELECT kind FROM pauses) OR lane IN (SELECT value FROM pauses)) AS p(is_paused)
+     GROUP BY 1, 2
 ), blocked_streams AS (
     SELECT FROM wh_streams
      WHERE held_by IS NOT NULL AND queue IN (
@@ -128,18 +132,16 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
 
     counts = dict.fromkeys(STATES, 0)
     capped: set[str] = set()
-    oldest_due_at = None
     for row in rows:
         if row.state == "over_limit":
             capped |= STATES_BY_RANGE[row.due_range]
         elif row.state is not None:
             counts[row.state] += row.message_count
-        if row.state == "waiting":
-            oldest_due_at = row.oldest_due_at
+    due_times = [row.oldest_due_at for row in rows if row.state in ("waiting", "retrying") and row.oldest_due_at]
     return Depth(
         counts=counts,
         capped=capped,
         blocked_streams=rows[0].blocked_streams,
-        oldest_due_at=oldest_due_at,
+        oldest_due_at=min(due_times, default=None),
         scan_limit=SCAN_LIMIT if "waiting" in capped else None,
     )

@@ -11,7 +11,7 @@ from deadletters.contents.payloads.letters import PARAMETERS, mask_column, mask_
 from deadletters.contents.payloads.masked import mask_payload
 from deadletters.contents.payloads.secrets import load_message_secrets
 from deadletters.models import DeadLetter
-from deadletters.triage.queues.queries.messages import QueuedMessage, build_messages, with_state
+from deadletters.triage.queues.queries.messages import QueuedMessage, add_contents, build_messages, with_state
 from queues.core.sources import PERSPECTIVES
 from queues.masking.documents import MaskedJSON
 from queues.models import StoredEvent
@@ -41,7 +41,7 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
     now = database_now()
     rows = with_state(source, now).annotate(full_error=F("error"), detail_start=select_json(F("failure_detail")))
     row = rows.get(pk=message_id)
-    (message,) = build_messages(source, [row], now)
+    (message,) = add_contents(source, build_messages(source, [row], now))
     if source == PERSPECTIVES:
         bodies, type_field = StoredEvent.objects.filter(event_id=row.event_id), "event_type"
     else:

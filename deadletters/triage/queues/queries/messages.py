@@ -1,57 +1,60 @@
-"""Queries for the lists of queued messages. They never load message bodies or full error texts."""
+"""Queries for the lists of queued messages. They never load large bodies or full error texts."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from django.contrib.postgres.expressions import ArraySubquery
-from django.db.models import Case, CharField, Exists, F, Model, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
+from django.db.models import Case, CharField, Exists, F, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
 from django.db.models.functions import Concat, Left
 
 from deadletters.base.digests import get_digest
 from deadletters.base.filters import CursorPage, MessageFilter, NumberedCursor
+from deadletters.common.text import escape_controls, excerpt
+from deadletters.contents.payloads.bodies import find_large_bodies, get_body_column, read_bodies
 from deadletters.contents.payloads.page_errors import hide_in_message_errors
+from deadletters.contents.subjects.queries import names_subject
 from deadletters.triage.letters.queries.listing import match_perspective
-from deadletters.triage.queues.queries import pauses, perspectives
+from deadletters.triage.queues.queries import body_search, pauses, perspectives
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import attempts_used
 from queues.core.registry import Handler, registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
+from queues.db import fetch_all
 from queues.masking.text import mask_and_truncate
 from queues.models import (
     CircuitState,
     DeliveryLogEntry,
     Destination,
-    InboxMessage,
-    OutboxMessage,
     Perspective,
-    PerspectiveEvent,
     ServiceInstance,
     Source,
     SourcePause,
     StoredEvent,
     Stream,
 )
+from queues.models.messages import MODELS
 from queues.store.controls import database_now
 from queues.upkeep import stats
 
-MODELS: Mapping[str, type[Model]] = {
-    Source.INBOX: InboxMessage,
-    Source.OUTBOX: OutboxMessage,
-    Source.PERSPECTIVE: PerspectiveEvent,
-}
-
-COUNT_CAP = 1_000
+COUNT_CAP = 10_000
+PAYLOAD_COUNT_CAP = 1_000
+"""Each message that matches a value must be masked before it is counted."""
 SCAN_LIMIT = 10_000
-"""Messages examined, earliest due first, for filters that no index supports."""
+"""Messages examined, earliest due first, for a state that no index supports."""
 STREAM_SCAN_LIMIT = 100
 """Messages at the head of a stream that are examined for a delay that holds up the later ones."""
 MAX_ERROR_LENGTH = 400
 LOADED_ERROR_LENGTH = 5_000
 """Far more of an error is masked than is shown, because a truncated secret may not be recognised."""
+EXCERPT_LENGTH = 160
+MAX_SUBJECTS = 10
+MAX_SUBJECT_LENGTH = 1_000
+"""A subject with more characters is left out, because a truncated secret may not be recognised."""
 
 ORDER = ("scheduled_for", "position")
 
@@ -60,6 +63,7 @@ _COMMON_FIELDS = (
     "scheduled_for",
     "position",
     "attempts",
+    "failing_since",
     "delays",
     "releases",
     "cycle",
@@ -76,11 +80,11 @@ _SOURCE_FIELDS = {
     Source.OUTBOX: ("message_type", "destination", "created_at"),
     Source.PERSPECTIVE: ("perspective_name", "event_id", "created_at"),
 }
-_UNINDEXED_FILTERS = {
-    "type": "message_type",
-    "destination": "destination",
-    "state": "state",
-}
+_INDEXED_STATES = ("", "retrying", "stopped")
+_SUBJECTS_SQL = """
+SELECT w.{key} AS message_id, s.type, s.id FROM {table} w, deadletters_named_subjects(w.failure_detail) s
+ WHERE w.{key} = ANY (%s) AND s.number <= %s AND length(s.type) + length(s.id) <= %s ORDER BY s.number
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,9 +98,11 @@ class QueuedMessage:
         held_by: The dead letter that blocks the stream.
         is_unreachable: The destination is unreachable.
         attempt: The number of the current attempt, or of the next one if none is running.
-        delay_reason: The last delivery log outcome of a delayed message, "sent" if the sender delayed it,
-            or "" if unknown.
+        failing_since: Set while the message is retrying, even during an attempt.
+        delay_reason: The last delivery log outcome of a delayed or retrying message, "sent" if the sender
+            delayed it, or "" if unknown.
         event: Set for the event of a perspective.
+        subjects, stream_name, excerpt: Set by `add_contents`. The subjects are (type, ID) pairs that are not masked.
     """
 
     id: UUID
@@ -113,6 +119,7 @@ class QueuedMessage:
     cycle: int
     sent_at: datetime
     started_at: datetime | None
+    failing_since: datetime | None
     attempt: int
     max_attempts: int | None
     delays: int
@@ -123,6 +130,11 @@ class QueuedMessage:
     worker_id: UUID | None
     dead_letter_id: UUID | None
     event: perspectives.QueuedEvent | None
+    source: str
+    body_id: UUID
+    subjects: Sequence[tuple[str, str]] = ()
+    stream_name: str = ""
+    excerpt: str = ""
 
     @property
     def is_stopped(self) -> bool:
@@ -145,54 +157,73 @@ class QueuedMessage:
 
 @dataclass(frozen=True, kw_only=True)
 class MessagePage(CursorPage[QueuedMessage]):
-    """A page of messages, with the database time at which their states were determined."""
+    """A page of messages, with the database time at which their states were determined.
+
+    `is_timed_out` means that the search of the payloads ran out of time, so messages may be missing.
+    """
 
     now: datetime
+    is_timed_out: bool = False
 
 
 def get_page(source: str, filters: MessageFilter) -> MessagePage:
     """Return a page of matching messages, ordered by due time, or by position when filtered to one stream."""
     now = database_now()
-    if filters.names_secret:
-        return MessagePage(rows=[], total=0, now=now)
-    lookups = {field: value for name, field in _UNINDEXED_FILTERS.items() if (value := getattr(filters, name, ""))}
-    if filters.state == "stopped":
-        del lookups["state"]  # The due-time index finds stopped messages exactly.
-    condition = Q(**lookups)
-    if perspective := getattr(filters, "perspective", ""):
-        condition &= match_perspective(perspective)
-
-    truncated = is_capped = False
-    if condition and filters.message_id is None and not filters.stream:
-        # Scan once, and take both the total and the page from the matching keys.
-        candidates = _filter_by_index(get_queued(source), filters, now).order_by(*ORDER)
-        messages = with_state(source, now).order_by(*ORDER)
-        keys = list(messages.filter(condition, pk__in=candidates.values("pk")[:SCAN_LIMIT]).values_list(*ORDER, "pk"))
-        after = filters.after
-        ids = [pk for due_at, position, pk in keys if after is None or (due_at, position) > (after.at, after.position)]
-        rows = list(messages.filter(pk__in=ids[: filters.size + 1]))
-        total = len(keys)
+    messages, truncated = select_matching(source, filters, now), False
+    if filters.state not in _INDEXED_STATES and not (filters.q or filters.stream or filters.subject or filters.payload):
+        candidates = _filter_by_index(source, get_queued(source), filters, now).order_by(*ORDER)
+        messages = messages.filter(pk__in=candidates.values("pk")[:SCAN_LIMIT])
         truncated = candidates.values("position")[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
-    else:
-        messages = _filter_by_index(with_state(source, now), filters, now).filter(condition)
-        ordering = ("position",) if filters.stream else ORDER
-        rows = list(_filter_after_cursor(messages, filters).order_by(*ordering)[: filters.size + 1])
-        if filters.is_empty:
-            total = stats.get_depths()[source]
-        else:
-            count = messages.values("position")[: COUNT_CAP + 1].count()
-            total, is_capped = min(count, COUNT_CAP), count > COUNT_CAP
+    ordered = _filter_after_cursor(messages, filters).order_by(*(("position",) if filters.stream else ORDER))
 
+    total: int | None
+    is_timed_out = is_capped = False
+    if filters.payload:
+        ids, is_timed_out = body_search.find_by_payload(source, ordered, filters.payload, limit=PAYLOAD_COUNT_CAP + 1)
+        ordered = ordered.filter(pk__in=ids[: filters.size + 1])
+        total, is_capped = None if filters.after else min(len(ids), PAYLOAD_COUNT_CAP), len(ids) > PAYLOAD_COUNT_CAP
+    elif filters.is_empty:
+        total = stats.get_depths()[source]
+    else:
+        count = messages.values("position")[: COUNT_CAP + 1].count()
+        total, is_capped = min(count, COUNT_CAP), count > COUNT_CAP
+
+    rows = list(ordered[: filters.size + 1])
     has_next, rows = len(rows) > filters.size, rows[: filters.size]
     return MessagePage(
-        rows=build_messages(source, rows, now),
+        rows=add_contents(source, build_messages(source, rows, now)),
         next=NumberedCursor(at=rows[-1].scheduled_for, position=rows[-1].position) if has_next else None,
         total=total,
         is_capped=is_capped,
         truncated=truncated,
         scan_limit=SCAN_LIMIT,
         now=now,
+        is_timed_out=is_timed_out,
     )
+
+
+def get_first_messages(source: str, condition: Q, limit: int) -> MessagePage:
+    """Return the `limit` messages that were sent first of those that match an indexed condition, and count all."""
+    now = database_now()
+    # Sorting the matches is always cheap enough. With a limit, the planner could walk through the whole queue instead.
+    keys = sorted(get_queued(source).filter(condition).values_list("position", "pk")[: COUNT_CAP + 1])
+    messages = get_messages(source, [pk for _position, pk in keys[:limit]])
+    return MessagePage(rows=messages, total=min(len(keys), COUNT_CAP), is_capped=len(keys) > COUNT_CAP, now=now)
+
+
+def get_messages(source: str, ids: Sequence[UUID]) -> list[QueuedMessage]:
+    """Return those of a few messages that are still queued, in the order in which they were sent."""
+    if not ids:
+        return []
+    now = database_now()
+    rows = list(with_state(source, now).filter(pk__in=ids).order_by("position"))
+    return add_contents(source, build_messages(source, rows, now))
+
+
+def select_matching(source: str, filters: MessageFilter, now: datetime) -> QuerySet[Any]:
+    """Return the rows of `with_state` that match every filter except `payload`."""
+    messages = _filter_by_index(source, with_state(source, now), filters, now)
+    return messages if filters.state in _INDEXED_STATES else messages.filter(state=filters.state)
 
 
 def with_state(source: str, now: datetime) -> QuerySet[Any]:
@@ -221,6 +252,7 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
         state=Case(
             When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
             When(scheduled_for__gte=STOPPED_UNTIL, then=Value("stopped")),
+            When(failing_since__isnull=False, then=Value("retrying")),
             When(has_stream & is_blocked & ~is_recovered_blocker, then=Value("held")),
             When(scheduled_for__gt=now, then=Value("delayed")),
             When(pauses.is_paused(source, now), then=Value("paused")),
@@ -238,7 +270,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
     source_pause, lane_pauses = pauses.get_for_lanes(source, lanes, now)
     worker_ids = {row.pk: _get_worker_id(row) for row in rows if row.state == "in_flight"}
     workers_by_id = ServiceInstance.objects.in_bulk(set(worker_ids.values()))
-    last_outcomes = _get_last_outcomes([row for row in rows if row.state == "delayed"])
+    last_outcomes = _get_last_outcomes([row for row in rows if row.state in ("delayed", "retrying")])
     unreachable = _find_unreachable(source, lanes)
 
     errors = hide_in_message_errors(source, [(row.pk, row.error_line) for row in rows if row.error_line])
@@ -265,6 +297,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 cycle=row.cycle,
                 sent_at=row.received_at if source == Source.INBOX else row.created_at,
                 started_at=row.started_at if in_flight else None,
+                failing_since=row.failing_since,
                 attempt=_get_attempt_number(row),
                 max_attempts=limits.max_attempts,
                 delays=row.delays,
@@ -275,9 +308,30 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 worker_id=worker_ids.get(row.pk),
                 dead_letter_id=row.dead_letter_id,
                 event=events.get(row.pk),
+                source=source,
+                body_id=getattr(row, get_body_column(source)),
             )
         )
     return messages
+
+
+def add_contents(source: str, messages: Sequence[QueuedMessage]) -> list[QueuedMessage]:
+    """Add what tells one message from another. One whose body is too large for a list gets only its subjects."""
+    if not messages:
+        return []
+    sql = _SUBJECTS_SQL.format(table=source, key=MODELS[source]._meta.pk.column)
+    subjects = defaultdict(list)
+    for row in fetch_all(sql, [[message.id for message in messages], MAX_SUBJECTS, MAX_SUBJECT_LENGTH]):
+        subjects[row.message_id].append((row.type, row.id))
+    body_ids = {message.body_id for message in messages}
+    contents: dict[UUID, dict[str, Any]] = {}
+    for body in read_bodies(source, body_ids - find_large_bodies(source, body_ids)):
+        stream = body.metadata.get("stream")
+        contents[body.id] = {
+            "stream_name": stream.value if stream and isinstance(stream.value, str) else "",
+            "excerpt": "" if body.payload.is_hidden else escape_controls(excerpt(body.payload.text, EXCERPT_LENGTH)),
+        }
+    return [replace(each, subjects=subjects[each.id], **contents.get(each.body_id, {})) for each in messages]
 
 
 def get_handler(source: str, name: str) -> Handler | None:
@@ -342,16 +396,30 @@ def _infer_delay_reason(row: Any) -> str:
 
 
 def get_queued(source: str) -> QuerySet[Any]:
-    # `cycle > 0` is always true. It lets PostgreSQL use the partial due-time index.
-    return MODELS[source]._default_manager.filter(processed_at=None, cycle__gt=0)
+    # `cycle > 0` is always true. It lets PostgreSQL use the dashboard's partial indexes.
+    rows: QuerySet[Any] = MODELS[source].objects.filter(processed_at=None, cycle__gt=0)
+    return rows
 
 
-def _filter_by_index(rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
-    """Apply the filters that an index supports. A state only narrows the range of due times."""
-    if filters.message_id is not None:
-        rows = rows.filter(pk=filters.message_id)
+def _filter_by_index(source: str, rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
+    """Apply the filters that an index supports. Most states only narrow the range of due times."""
+    if filters.names_secret:
+        return rows.none()
+    columns = {"message_type": getattr(filters, "type", ""), "destination": getattr(filters, "destination", "")}
+    rows = rows.filter(**{column: value for column, value in {**columns, "pk": filters.message_id}.items() if value})
+    if perspective := getattr(filters, "perspective", ""):
+        rows = rows.filter(match_perspective(perspective))
     if filters.stream:
-        rows = rows.filter(_match_streams(rows.model, filters.stream_ids))
+        rows = rows.filter(match_streams(source, filters.stream_ids))
+    if filters.subject:
+        subject_type, _colon, subject_id = filters.subject.partition(":")
+        rows = rows.filter(names_subject(subject_type, subject_id))
+    return _filter_by_state(rows, filters, now)
+
+
+def _filter_by_state(rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
+    if filters.state == "retrying":
+        return rows.filter(failing_since__isnull=False)
     if filters.state == "stopped":
         return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
     if filters.state == "delayed":
@@ -359,11 +427,11 @@ def _filter_by_index(rows: QuerySet[Any], filters: MessageFilter, now: datetime)
     return rows.filter(scheduled_for__lte=now) if filters.state in ("waiting", "paused") else rows
 
 
-def _match_streams(model: type[Model], stream_ids: Sequence[UUID]) -> Q:
+def match_streams(source: str, stream_ids: Sequence[UUID]) -> Q:
     """Match the messages of streams. In sequential perspectives, only the newest `SCAN_LIMIT` events are looked up."""
     condition = Q(stream_id__in=stream_ids)
     sequential = Perspective.objects.filter(is_sequential=True).values_list("key", flat=True)
-    if model is PerspectiveEvent and (keys := list(sequential)):
+    if source == PERSPECTIVES and (keys := list(sequential)):
         events = StoredEvent.objects.filter(stream_id__in=stream_ids).order_by("-stream_id", "-version")
         event_ids = list(events.values_list("pk", flat=True)[:SCAN_LIMIT])
         condition |= Q(stream_id=ALL_STREAMS, perspective_name__in=keys, event_id__in=event_ids)

@@ -15,7 +15,7 @@ from deadletters.contents.subjects.rules import load_rules, record_settings
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, RecoveryStatus, SubjectRule
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services
-from deadletters.triage.letters.store import move_manually
+from deadletters.triage.letters.store import ManualMove, move_manually
 from queues import Subject, attribute, handles, hooks, on_dead_letter, send
 from queues.db import fetch_all
 from queues.models import InboxMessage
@@ -74,7 +74,7 @@ def test_hook_sees_the_subjects_of_rules(rule, handlers, route):
     hooks.subscribe()
     send("test.Order", {"order_id": 42})
     if route == "operator":
-        move_manually("wh_inbox", InboxMessage.objects.get().pk, reason=None, error="x", blocks_stream=False)
+        move_manually("wh_inbox", [ManualMove(InboxMessage.objects.get().pk)], error="x")
     elif route == "sql":
         fetch_all(MOVE, [])
 

@@ -57,9 +57,7 @@ def fail_by_sql(message_id):
 
 
 def fail_manually(message_id):
-    store.move_manually(
-        "wh_inbox", insert_row("wh_inbox", message_id=message_id), reason=None, error=ERROR, blocks_stream=None
-    )
+    store.move_manually("wh_inbox", [store.ManualMove(insert_row("wh_inbox", message_id=message_id))], error=ERROR)
 
 
 def fail_in_connector(message_id):

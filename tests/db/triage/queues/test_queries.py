@@ -59,7 +59,7 @@ def test_depth_agrees_with_the_list_and_the_statistics():
 
     inbox = get_depth()
 
-    assert (inbox.counts, inbox.blocked_streams, inbox.capped, inbox.total(None)) == (expected, 1, set(), 11)
+    assert (inbox.counts, inbox.blocked_streams, inbox.capped, inbox.total(None)) == (expected, 1, set(), 12)
     expected["waiting"] += expected.pop("paused")
     expected["blocked"] = expected.pop("held")
     assert {state: getattr(get_stats().sources[0].states, state) for state in expected} == expected

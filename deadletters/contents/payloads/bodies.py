@@ -1,0 +1,84 @@
+"""The masked bodies of queued messages. A perspective's message has none of its own, so its event's is read."""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import accumulate
+from typing import Any
+from uuid import UUID
+
+from django.db.models import F, QuerySet
+
+from deadletters.contents.payloads.letters import (
+    MAX_JSON_LENGTH,
+    PARAMETERS,
+    SMALL_BYTES,
+    mask_column,
+    select_json,
+    select_payload,
+    select_size,
+)
+from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from queues.core.sources import PERSPECTIVES
+from queues.masking.documents import MaskedJSON
+from queues.models import StoredEvent
+from queues.models.messages import MODELS
+
+LARGE_BYTES_PER_PAGE = 100_000
+"""Queued messages are not indexed, so a list of them also reads bodies over `SMALL_BYTES`, up to this total."""
+BODY_MODELS = {**MODELS, PERSPECTIVES: StoredEvent}
+
+
+@dataclass(frozen=True)
+class MaskedBody:
+    """The payload and metadata of a message or event. Each is masked when it is first used."""
+
+    _source: str
+    id: UUID
+    _type: str
+    _parameters: str
+    _data: bytes | None
+    _metadata: str
+
+    @cached_property
+    def payload(self) -> MaskedJSON:
+        return mask_payload(
+            self._data or b"",
+            source=self._source,
+            message_type=self._type,
+            metadata=self._metadata,
+            parameters=self._parameters,
+        )
+
+    @cached_property
+    def metadata(self) -> MaskedJSON:
+        return mask_column(self._metadata)
+
+
+def get_body_column(source: str) -> str:
+    """Return the field of a queued message that has the ID of its body."""
+    return "event_id" if source == PERSPECTIVES else "pk"
+
+
+def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
+    """Return the bodies that do not fit in `LARGE_BYTES_PER_PAGE`."""
+    bodies = BODY_MODELS[source].objects.filter(pk__in=body_ids).annotate(size=select_size("event_data", "metadata"))
+    sizes = dict(bodies.filter(size__gt=SMALL_BYTES).order_by("size", "pk").values_list("pk", "size"))
+    return {pk for pk, total in zip(sizes, accumulate(sizes.values()), strict=True) if total > LARGE_BYTES_PER_PAGE}
+
+
+def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]:
+    """Yield the bodies that exist. The small ones take one query, and each large one another."""
+    model, type_field = BODY_MODELS[source], "event_type" if source == PERSPECTIVES else "message_type"
+
+    def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
+        payload = select_payload(F("event_data"), length + 1)
+        metadata = select_json(F("metadata"), min(length, MAX_JSON_LENGTH) + 1)
+        rows: QuerySet[Any] = model.objects.filter(pk__in=ids)
+        return rows.values_list("pk", type_field, PARAMETERS, payload, metadata)
+
+    for row in select(body_ids, SMALL_BYTES):
+        pk, _message_type, _parameters, data, metadata = row
+        is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
+        for columns in select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]:
+            yield MaskedBody(source, *columns)

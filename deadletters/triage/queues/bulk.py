@@ -1,0 +1,261 @@
+"""Run or dead-letter many queued messages. `prepare` fixes the selection, and each call of `apply` takes one batch.
+
+Nothing is stored in between. The selection travels in a signed token, as the messages' positions, which compress well.
+A message that is sent later has another position, and so is left out.
+
+Batches go from the last position to the first. When the first message of a stream is removed, the other selected ones
+have therefore gone already, even if the action is interrupted.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime, timedelta
+from itertools import accumulate, pairwise
+from typing import Any, Self
+from uuid import UUID
+
+from django.core import signing
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.db.models import Exists, F, OuterRef, Q, QuerySet
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
+from deadletters.base import permissions
+from deadletters.base.filters import MessageFilter
+from deadletters.base.rights import get_allowed_sources
+from deadletters.common.text import make_storable
+from deadletters.lifecycle.transitions import ignore_etas
+from deadletters.models import DeadLetter
+from deadletters.triage.letters.store import Store
+from deadletters.triage.queues import services
+from deadletters.triage.queues.pauses import get_affected_sources
+from deadletters.triage.queues.queries import body_search, pauses
+from deadletters.triage.queues.queries.effects import MAX_LISTED, Effects, Tally, get_effects, get_queue, select_facts
+from deadletters.triage.queues.queries.messages import get_queued, select_matching
+from queues.core.sources import STOPPED_UNTIL, Queue
+from queues.db import Row
+from queues.masking.text import mask_text
+from queues.store import controls
+from queues.workers import wakeups
+
+RUN_NOW, DEAD_LETTER = "run_now", "dead_letter"
+PERMISSIONS = {RUN_NOW: permissions.RECOVER, DEAD_LETTER: permissions.TRIAGE}
+
+MAX_MESSAGES = 100_000
+BATCH_ROWS = 2_000
+BATCH_BYTES = 20_000_000
+"""A batch ends with the message that takes its payloads to this size."""
+TOKEN_LIFETIME = timedelta(days=1)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Selection:
+    """An action on a fixed set of messages, and how far it has got.
+
+    Attributes:
+        description: The selection as it was shown to the user, masked.
+        selected_at: The database time of the selection, in ISO format.
+        positions: The messages that remain, last first, by the name of their queue.
+        changed, running, gone: How many messages the action has changed, and how many it has skipped for each reason.
+        busy_streams: The streams of the current queue that a worker had claimed. Their earlier messages stay too.
+    """
+
+    source: str
+    action: str
+    description: str
+    selected_at: str
+    total: int
+    positions: dict[str, list[int]]
+    changed: int = 0
+    running: int = 0
+    gone: int = 0
+    busy_streams: list[str] = field(default_factory=list)
+
+    @property
+    def done(self) -> int:
+        return self.changed + self.running + self.gone
+
+    def sign(self, user: Any) -> str:
+        """Return a token that only this user can apply."""
+        gaps = {
+            queue: [second - first for first, second in pairwise([0, *each])] for queue, each in self.positions.items()
+        }
+        return signing.dumps(
+            asdict(replace(self, positions={})) | {"positions": gaps}, salt=_get_salt(user), compress=True
+        )
+
+    @classmethod
+    def unsign(cls, token: str, user: Any) -> Self:
+        """Read a token. Raises ValidationError if it is invalid, too old or another user's."""
+        try:
+            values = signing.loads(token, salt=_get_salt(user), max_age=TOKEN_LIFETIME)
+        except signing.BadSignature as error:
+            raise ValidationError(_("The selection has expired. Select the messages again."), code="expired") from error
+        return cls(
+            **values | {"positions": {queue: list(accumulate(gaps)) for queue, gaps in values["positions"].items()}}
+        )
+
+
+def _get_salt(user: Any) -> str:
+    return f"deadletters.selection.{user.pk}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Preview:
+    """What a confirmation shows.
+
+    Attributes:
+        messages: The selected messages by type, destination or perspective.
+        has_more: More than `MAX_MESSAGES` match. Those that were sent last are selected.
+        left_out: The number of matching messages that the user's permission does not cover.
+        paused, stopped: The numbers of selected messages that a pause covers, and that an operator has stopped.
+    """
+
+    selection: Selection
+    messages: Tally
+    effects: Effects
+    has_more: bool
+    left_out: int
+    paused: int
+    stopped: int
+
+
+def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID], user: Any) -> Preview:
+    """Select the messages that match a filter now, or those with the given IDs. Nothing is changed.
+
+    Raises:
+        PermissionDenied: The user lacks the action's permission, or has it for none of the messages.
+        ValidationError: The search of the payloads ran out of time.
+    """
+    authorize_ignoring_limits(user, PERMISSIONS[action])
+    now = controls.database_now()
+    matching = list(
+        select_facts(source, _select(source, scope, now), "scheduled_for").order_by("-position")[: MAX_MESSAGES + 1]
+    )
+    allowed = get_allowed_sources(user, PERMISSIONS[action])
+    lanes = {row.lane for row in matching}
+    covered = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
+    if not covered:
+        _authorize(user, action, source, lanes)
+    rows = [row for row in matching[:MAX_MESSAGES] if row.lane in covered]
+
+    positions = defaultdict(list)
+    for row in rows:
+        positions[get_queue(source, row).name].append(row.position)
+    description = scope.describe() if isinstance(scope, MessageFilter) else _("Selected messages")
+    selection = Selection(
+        source=source,
+        action=action,
+        description=mask_text(make_storable(description)),
+        selected_at=now.isoformat(),
+        total=len(rows),
+        positions=dict(positions),
+    )
+    unpaused = pauses.exclude_paused(source, covered, now)
+    return Preview(
+        selection=selection,
+        messages=Tally(Counter(row.lane or "" for row in rows), [row.pk for row in rows[-MAX_LISTED:]]),
+        effects=get_effects(source, rows, makes_letters=action == DEAD_LETTER),
+        has_more=len(matching) > MAX_MESSAGES,
+        left_out=len(matching[:MAX_MESSAGES]) - len(rows),
+        paused=sum(row.lane not in unpaused for row in rows),
+        stopped=sum(row.scheduled_for >= STOPPED_UNTIL for row in rows),
+    )
+
+
+def _select(source: str, scope: MessageFilter | Collection[UUID], now: datetime) -> QuerySet[Any]:
+    if not isinstance(scope, MessageFilter):
+        return get_queued(source).filter(pk__in=scope)
+    messages = select_matching(source, scope, now)
+    if not scope.payload:
+        return messages
+    matches = body_search.find_by_payload(source, messages.order_by("-position"), scope.payload, limit=MAX_MESSAGES + 1)
+    if matches.is_timed_out:
+        message = _("The search of the payloads ran out of time, so nothing was selected. Narrow the filter.")
+        raise ValidationError(message, code="timed_out")
+    return get_queued(source).filter(pk__in=matches.ids)
+
+
+@transaction.atomic
+def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
+    """Act on the next batch of a selection, and return the rest of it. Messages that are running or gone are skipped.
+
+    The audit log gets one entry for the request, and one for each changed message.
+
+    Raises:
+        PermissionDenied: The user lacks the action's permission for one of the messages.
+        ValidationError: Dead-lettering needs a reason.
+    """
+    source, action = selection.source, selection.action
+    authorize_ignoring_limits(user, PERMISSIONS[action])
+    reason = services.clean_required_reason(reason) if action == DEAD_LETTER else services.clean_reason(reason)
+    if not selection.positions:
+        return selection
+    queue, positions = next(iter(selection.positions.items()))
+    rows, size = _load_batch(Queue.named(queue), positions[:BATCH_ROWS], datetime.fromisoformat(selection.selected_at))
+    actor = _authorize(user, action, source, {row.lane for row in rows})
+    if not selection.done:
+        request = {"action": action, "source": source, "messages": selection.total, "scope": selection.description}
+        log.record(actor=actor, action="bulk_messages", after=request, reason=reason)
+
+    busy_streams = set(selection.busy_streams)
+    Store().lock([row.dead_letter_id for row in rows if row.dead_letter_id])
+    locked = controls.lock_unclaimed(source, [row.pk for row in rows if str(row.stream_id) not in busy_streams])
+    running = list(
+        get_queued(source)
+        .filter(pk__in=[row.pk for row in rows if row.pk not in locked])
+        .values_list("stream_id", flat=True)
+    )
+    if action == DEAD_LETTER:
+        services.move_locked(source, locked, actor, reason)
+        busy_streams.update(str(stream_id) for stream_id in running if stream_id)
+    else:
+        _run_now(source, [row for row in rows if row.pk in locked], actor, reason)
+
+    remaining = {**selection.positions, queue: positions[size:]}
+    return replace(
+        selection,
+        positions={name: each for name, each in remaining.items() if each},
+        changed=selection.changed + len(locked),
+        running=selection.running + len(running),
+        gone=selection.gone + size - len(locked) - len(running),
+        busy_streams=sorted(busy_streams) if remaining[queue] else [],
+    )
+
+
+def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -> tuple[list[Row], int]:
+    """Return the messages at the first of the positions, up to `BATCH_BYTES`, and the number of those positions."""
+    # No index starts with the position. The range needs one scan, where the list would need one for each of its values.
+    messages = get_queued(queue.source).filter(position__range=(positions[-1], positions[0]))
+    messages = messages.alias(place=F("position") + 0).filter(place__in=positions)
+    if queue.perspective:
+        messages = messages.filter(perspective_name=queue.perspective)
+    # A recovery returns to the position of its letter's message.
+    recovered = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), last_recovery_at__gt=selected_at)
+    messages = messages.filter(Q(dead_letter_id=None) | ~Exists(recovered))
+    rows = list(
+        select_facts(queue.source, messages, "envelope_bytes", "attempts", "scheduled_for").order_by("-position")
+    )
+    total_bytes = 0
+    for count, row in enumerate(rows, start=1):
+        total_bytes += row.envelope_bytes or 0
+        if total_bytes >= BATCH_BYTES:
+            return rows[:count], positions.index(row.position) + 1
+    return rows, len(positions)
+
+
+def _authorize(user: Any, action: str, source: str, lanes: Collection[str | None]) -> Actor:
+    for lane in lanes:
+        authorize(user, PERMISSIONS[action], sources=get_affected_sources(source, lane or None))
+    return authorize_ignoring_limits(user, PERMISSIONS[action])
+
+
+def _run_now(source: str, rows: Sequence[Row], actor: Actor, reason: str) -> None:
+    controls.run_many_now(source, [row.pk for row in rows])
+    ignore_etas([row.dead_letter_id for row in rows if row.dead_letter_id])
+    entries = [{**services.describe_message(source, row), "after": {"source": source}} for row in rows]
+    log.record_many(entries, actor=actor, action="run_now", reason=reason)
+    wakeups.wake(source)

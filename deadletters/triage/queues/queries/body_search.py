@@ -1,0 +1,138 @@
+"""Search the payloads and headers of queued messages, which have no index.
+
+PostgreSQL finds the candidates in the stored bodies. A candidate counts only if its masked body matches too, so that no
+result or count confirms a masked value.
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from time import monotonic
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from django.db import DatabaseError
+from django.db.models import (
+    BinaryField,
+    BooleanField,
+    Exists,
+    F,
+    Func,
+    IntegerField,
+    OuterRef,
+    Q,
+    QuerySet,
+    TextField,
+    Value,
+)
+from django.db.models.functions import Cast, Lower, Replace
+from django.db.models.lookups import Contains, GreaterThan
+
+from deadletters.base.timeouts import is_timeout, statement_timeout
+from deadletters.common.json_text import dump_json
+from deadletters.conf import conf
+from deadletters.contents.payloads.bodies import MaskedBody, get_body_column, read_bodies
+from deadletters.contents.payloads.identifiers import find_identifiers
+from queues.core.payloads import PLACEHOLDER_KEY
+from queues.core.sources import PERSPECTIVES
+from queues.masking.documents import Masked
+from queues.models import StoredEvent
+
+MAX_CANDIDATES = 200_000
+"""More than can be masked in the time of a request."""
+BODIES_PER_QUERY = 200
+
+_LITERAL = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]{1,99})?")
+
+
+class Matches(NamedTuple):
+    """The IDs of matching messages, in the order of the query. With `is_timed_out`, there may be others."""
+
+    ids: list[UUID]
+    is_timed_out: bool
+
+
+def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: int) -> Matches:
+    """Return up to `limit` messages whose payload has a value, within PAGE_TIMEOUT_SECONDS.
+
+    The term is a whole string or number at any depth, or "name=value" for a field of that name. A part of a value does
+    not match, because an action on customer 7 must not reach customer 70.
+    """
+    name, has_name, value = term.partition("=")
+    texts = [term, value] if has_name else [term]
+    literals = [*map(json.dumps, texts), *filter(_LITERAL.fullmatch, texts)]
+    path = f"$.** ? ({' || '.join(f'@ == {literal}' for literal in literals)})"
+    is_stored = Q(Func("event_data", Value(path), function="jsonb_path_exists", output_field=BooleanField()))
+    # A placeholder stands for a payload that is stored only as bytes.
+    offset = Func(
+        Value(texts[-1].encode(), BinaryField()),
+        "envelope_raw",
+        template="position(%(expressions)s)",
+        arg_joiner=" IN ",
+        output_field=IntegerField(),
+    )
+    is_in_bytes = Q(GreaterThan(offset, 0), envelope_raw__isnull=False, event_data__has_key=PLACEHOLDER_KEY)
+
+    def has_value(body: MaskedBody) -> bool:
+        members = () if body.payload.is_hidden else _iter_values("", body.payload.value)
+        return any(text == term or (has_name and (key, text) == (name, value)) for key, text in members)
+
+    return _search(source, messages, is_stored | is_in_bytes, has_value, limit, conf().page_timeout_seconds)
+
+
+def find_by_identifier(source: str, messages: QuerySet[Any], identifier: str, *, limit: int) -> Matches:
+    """Return up to `limit` messages whose headers have a normalized identifier, within SECTION_TIMEOUT_SECONDS."""
+    headers = Replace(Lower(Cast("metadata", TextField())), Value("-"), Value(""), output_field=TextField())
+    is_stored = Q(Contains(headers, identifier.replace("-", "")))
+
+    def has_identifier(body: MaskedBody) -> bool:
+        return identifier in find_identifiers(body.metadata)
+
+    return _search(source, messages, is_stored, has_identifier, limit, conf().section_timeout_seconds)
+
+
+def _search(
+    source: str,
+    messages: QuerySet[Any],
+    is_candidate: Q,
+    is_match: Callable[[MaskedBody], bool],
+    limit: int,
+    seconds: float,
+) -> Matches:
+    deadline = monotonic() + seconds
+    if source == PERSPECTIVES:
+        is_candidate = Q(Exists(StoredEvent.objects.filter(is_candidate, pk=OuterRef("event_id"))))
+    keys = messages.filter(is_candidate).values_list("pk", F(get_body_column(source)))
+    try:
+        with statement_timeout(seconds):
+            candidates = list(keys[:MAX_CANDIDATES])
+    except DatabaseError as error:
+        if not is_timeout(error):
+            raise
+        return Matches([], is_timed_out=True)
+
+    ids: list[UUID] = []
+    for start in range(0, len(candidates), BODIES_PER_QUERY):
+        batch = candidates[start : start + BODIES_PER_QUERY]
+        matching = set()
+        for body in read_bodies(source, {body_id for _pk, body_id in batch}):
+            if monotonic() >= deadline:
+                return Matches(ids, is_timed_out=True)
+            if is_match(body):
+                matching.add(body.id)
+        ids += [pk for pk, body_id in batch if body_id in matching]
+        if len(ids) >= limit:
+            return Matches(ids[:limit], is_timed_out=False)
+    return Matches(ids, is_timed_out=len(candidates) == MAX_CANDIDATES)
+
+
+def _iter_values(name: str, value: Any) -> Iterator[tuple[str, str]]:
+    """Yield the text of each value that is not masked, with the name of its field. An array's items have its name."""
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from _iter_values(key, item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from _iter_values(name, item)
+    elif not isinstance(value, Masked):
+        yield name, value if isinstance(value, str) else dump_json(value)

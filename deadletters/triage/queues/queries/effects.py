@@ -1,0 +1,138 @@
+"""What running or dead-lettering queued messages does to hooks, and to the rest of their streams."""
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+from django.db.models import F, OuterRef, QuerySet, Subquery
+
+from deadletters.triage.queues.queries.messages import get_handler
+from deadletters.triage.queues.queries.pauses import LANE_FIELDS
+from queues.conf import conf
+from queues.core.dead_letters import CONNECTOR_PREFIX
+from queues.core.hooks import get_hook_type
+from queues.core.registry import AfterDeath, registry
+from queues.core.sources import OUTBOX, PERSPECTIVES, Queue
+from queues.db import Row, fetch_all, uuid_array
+from queues.models import DeadLetterSubscription, Source, StoredEvent
+from queues.sql import WORK_TABLES, render_sql
+
+MAX_LISTED = 10
+
+# Messages that another letter already blocks are left out, because the action changes nothing for them.
+_LATER_SQL = f"""
+SELECT {{{{type}}}}::text AS name, (w.position > s.blocks_at) IS TRUE AS is_blocked, count(*),
+       (array_agg(w.{{{{id}}}} ORDER BY w.position))[:{MAX_LISTED}] AS ids
+  FROM unnest(%s::text[], %s::uuid[], %s::bigint[], %s::bigint[]) AS s(p_queue, stream_id, starts_at, blocks_at)
+ CROSS JOIN LATERAL (
+       SELECT * FROM {{{{work}}}} w
+        WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{{{in_queue}}}} AND w.position > s.starts_at
+          AND w.position <= (SELECT queues_last_runnable_{{{{work}}}}(p_queue, s.stream_id, (
+                             SELECT held_by FROM wh_streams c WHERE c.queue = p_queue AND c.stream_id = s.stream_id)))
+       OFFSET 0) w
+ WHERE NOT EXISTS (SELECT FROM unnest(%s::uuid[]) AS selected(id) WHERE selected.id = w.{{{{id}}}})
+ GROUP BY 1, 2 ORDER BY 3 DESC, 1
+"""  # noqa: S608 - built from constants
+
+
+@dataclass(frozen=True)
+class Tally:
+    """Numbers of messages by name. The names are not masked. `ids` are the first few messages, if they are known."""
+
+    counts: Counter[str] = field(default_factory=Counter)
+    ids: Sequence[UUID] = ()
+
+    @property
+    def total(self) -> int:
+        return self.counts.total()
+
+    @property
+    def largest(self) -> list[tuple[str, int]]:
+        return self.counts.most_common(MAX_LISTED)
+
+    @property
+    def omitted(self) -> int:
+        """The number of names that are not among the `largest`."""
+        return max(len(self.counts) - MAX_LISTED, 0)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Effects:
+    """The effects of an action beyond the selected messages.
+
+    Attributes:
+        hooks: The calls of each dead-letter hook, by its function, or by its type if this process lacks the function.
+        released: The other messages that wait behind the selected ones, and will then run.
+        blocked: Those that will wait for one of the new letters.
+    """
+
+    hooks: Tally
+    released: Tally
+    blocked: Tally
+
+
+def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
+    """Select the named columns that `get_effects` and `blocks_stream` read, and any others."""
+    event_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
+    messages = messages.annotate(
+        lane=F(LANE_FIELDS[Source(source)]), letter_type=event_type if source == PERSPECTIVES else F("message_type")
+    )
+    facts = ("pk", "position", "stream_id", "dead_letter_id", "lane", "letter_type")
+    return messages.values_list(*facts, *columns, named=True)
+
+
+def get_queue(source: str, row: Row) -> Queue:
+    """Return the queue of a row from `select_facts`."""
+    return Queue(source, row.lane if source == PERSPECTIVES else None)
+
+
+def is_redelivery(source: str, destination: str | None) -> bool:
+    """Return True for the recovery of a connector's letter."""
+    return source == OUTBOX and (destination or "").startswith(CONNECTOR_PREFIX)
+
+
+def blocks_stream(source: str, row: Row) -> bool | None:
+    """Return True if a message's letter blocks its stream. With None, it does only if that is blocked already."""
+    if source == OUTBOX:
+        return conf().holds_outbox_stream(row.letter_type) or None
+    if handler := get_handler(source, row.lane):
+        return handler.after_death is AfterDeath.HOLD
+    return source == PERSPECTIVES or None
+
+
+def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> Effects:
+    """Return the effects of running rows from `select_facts` or, with `makes_letters`, of dead-lettering them."""
+    starts: dict[tuple[str, UUID], int] = {}
+    blocks: dict[tuple[str, UUID], int] = {}
+    for row in sorted((row for row in rows if row.stream_id), key=lambda row: row.position):
+        stream = get_queue(source, row).name, row.stream_id
+        starts.setdefault(stream, row.position)
+        # A recovered message does not block its stream again. See `deadletters_block_streams`.
+        if makes_letters and not row.dead_letter_id and blocks_stream(source, row):
+            blocks.setdefault(stream, row.position)
+    later = []
+    if starts:
+        streams = [[queue for queue, _id in starts], uuid_array(stream_id for _queue, stream_id in starts)]
+        positions = [list(starts.values()), [blocks.get(stream) for stream in starts]]
+        sql = render_sql(_LATER_SQL, WORK_TABLES[source])
+        later = fetch_all(sql, [*streams, *positions, uuid_array(row.pk for row in rows if row.stream_id)])
+    return Effects(
+        hooks=_count_hooks(source, rows) if makes_letters else Tally(),
+        released=_add_up([each for each in later if not each.is_blocked]),
+        blocked=_add_up([each for each in later if each.is_blocked]),
+    )
+
+
+def _add_up(rows: Sequence[Row]) -> Tally:
+    return Tally(Counter({row.name: row.count for row in rows}), [pk for row in rows for pk in row.ids][:MAX_LISTED])
+
+
+def _count_hooks(source: str, rows: Collection[Row]) -> Tally:
+    by_type = Counter(row.letter_type for row in rows if not is_redelivery(source, row.lane))
+    calls: Counter[str] = Counter()
+    for name in DeadLetterSubscription.objects.filter(message_type__in=by_type).values_list("message_type", flat=True):
+        hook = registry.get(get_hook_type(name))
+        calls[hook.name if hook else get_hook_type(name)] += by_type[name]
+    return Tally(calls)

@@ -1,0 +1,187 @@
+"""Sum up the queues by lane. A *lane* is a message type, a destination or a perspective."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from django.db.models import F
+
+from deadletters.base.filters import CursorPage
+from deadletters.connectors.celery.task_counts import get_task_name
+from deadletters.models import TaskCount
+from deadletters.triage.queues.queries import pauses
+from deadletters.triage.queues.queries.messages import QueuedMessage, build_messages, get_queued, with_state
+from queues.core.sources import PERSPECTIVES, SOURCES
+from queues.db import Row, as_dict, fetch_all, fetch_distinct, fetch_value
+from queues.models import Perspective, Source, SourcePause
+
+MAX_LANES = 200
+COUNT_CAP = 10_000
+HOURS = 24
+
+_IS_QUEUED = "processed_at IS NULL AND cycle > 0"  # As in `get_queued`.
+_IS_RETRYING = f"{_IS_QUEUED} AND failing_since IS NOT NULL"
+
+# The order makes the planner use the index, even if its statistics promise an early match in the table.
+_ANY_RETRYING_SQL = f"(SELECT true FROM {{table}} WHERE {_IS_RETRYING} ORDER BY {{lane}} LIMIT 1)"  # noqa: S608 - constants
+
+_RETRYING_SQL = f"""
+SELECT '{{table}}' AS source, {{lane}}::text AS key, count(*) AS retrying, min(failing_since) AS failing_since
+  FROM {{table}} WHERE {_IS_RETRYING} GROUP BY {{lane}}
+"""  # noqa: S608 - built from constants
+
+_NOT_RETRYING_SQL = f"""
+SELECT lanes.key, due.count AS waiting, due.first AS oldest_due_at, later.count AS delayed
+  FROM unnest(%(keys)s::text[]) AS lanes(key)
+ CROSS JOIN LATERAL (
+       SELECT count(*), min(scheduled_for) AS first FROM (
+           SELECT scheduled_for FROM {{table}}
+            WHERE {{lane}} = lanes.key AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for <= %(now)s
+            ORDER BY {{lane}}, scheduled_for LIMIT %(limit)s) w) due
+ CROSS JOIN LATERAL (
+       SELECT count(*) FROM (
+           SELECT FROM {{table}}
+            WHERE {{lane}} = lanes.key AND {_IS_QUEUED} AND failing_since IS NULL AND scheduled_for > %(now)s
+            ORDER BY {{lane}}, scheduled_for DESC LIMIT %(limit)s) w) later
+"""  # noqa: S608 - built from constants
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lane:
+    """The messages of one lane. Only `latest` is masked.
+
+    Attributes:
+        key: The value in the messages' rows, or None for those without a destination.
+        name: The key, or the newest name of a perspective.
+        retrying: The exact number of retrying messages. The first of them failed at `failing_since`.
+        latest: The retrying message that began to fail last.
+        waiting, delayed: The other messages that are due, and that are not. Each is at most `COUNT_CAP` + 1.
+        successes, failures: The attempts in each of the last `HOURS` hours, oldest first.
+    """
+
+    source: str
+    key: str | None
+    name: str = ""
+    retrying: int = 0
+    failing_since: datetime | None = None
+    latest: QueuedMessage | None = None
+    pause: SourcePause | None = None
+    waiting: int = 0
+    delayed: int = 0
+    oldest_due_at: datetime | None = None
+    successes: Sequence[int] = ()
+    failures: Sequence[int] = ()
+
+    @property
+    def oldest_at(self) -> datetime | None:
+        """Since when the oldest message has been due or retrying."""
+        return min(filter(None, (self.oldest_due_at, self.failing_since)), default=None)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Retrying:
+    """The lanes with the most retrying messages, and the numbers of all such lanes and messages."""
+
+    lanes: Sequence[Lane]
+    lane_count: int
+    total: int
+
+    @property
+    def omitted(self) -> int:
+        return self.lane_count - len(self.lanes)
+
+
+def is_any_retrying() -> bool:
+    """Return True if a message of any queue is retrying."""
+    tests = (_render(_ANY_RETRYING_SQL, source) for source in SOURCES)
+    return bool(fetch_value(f"SELECT coalesce({', '.join(tests)})"))
+
+
+def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retrying:
+    """Count the retrying messages of some queues. The `limit` largest lanes get their latest error and their pause."""
+    rows = _count_retrying(sources, limit)
+    lanes = []
+    for source in {row.source for row in rows}:
+        of_source = [_build_retrying_lane(row) for row in rows if row.source == source]
+        lanes += _add_latest(source, _add_names_and_pauses(source, of_source, now), now)
+    lanes.sort(key=lambda lane: (-lane.retrying, lane.name))
+    return Retrying(lanes=lanes, lane_count=rows[0].lanes if rows else 0, total=rows[0].total if rows else 0)
+
+
+def list_lanes(source: str, *, now: datetime) -> CursorPage[Lane]:
+    """Return the lanes that have messages, or had attempts in the last `HOURS` hours. Retrying ones come first.
+
+    `total` is the number of the queue's retrying messages. The result is `truncated` at `MAX_LANES`.
+    """
+    retrying = _count_retrying([source], MAX_LANES + 1)
+    by_key = {row.key: _build_retrying_lane(row) for row in retrying}
+    column = pauses.LANE_FIELDS[Source(source)]
+    hours = [
+        now.astimezone(UTC).replace(minute=0, second=0, microsecond=0) - timedelta(hours=age)
+        for age in reversed(range(HOURS))
+    ]
+    counts = TaskCount.objects.filter(source=source, hour__in=hours)
+    counted = counts.order_by("task").values_list("task", flat=True).distinct()[: MAX_LANES + 1]
+    for key in (*fetch_distinct(source, column, where=_IS_QUEUED, limit=MAX_LANES + 1), *counted):
+        by_key.setdefault(key, Lane(source=source, key=key))
+    if not by_key:
+        return CursorPage(rows=[], total=0)
+
+    lanes = _add_names_and_pauses(source, list(by_key.values())[:MAX_LANES], now)
+    params: dict[str, Any] = {"keys": [lane.key for lane in lanes], "now": now, "limit": COUNT_CAP + 1}
+    others = {row.key: as_dict(row, without="key") for row in fetch_all(_render(_NOT_RETRYING_SQL, source), params)}
+    tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
+    columns = ("task", "hour", F("succeeded") + F("logged_error"), "failed_attempts")
+    attempts = {
+        (task, hour): pair for task, hour, *pair in counts.filter(task__in=tasks.values()).values_list(*columns)
+    }
+    rows = []
+    for lane in lanes:
+        successes, failures = zip(*(attempts.get((tasks[lane.key], hour), (0, 0)) for hour in hours), strict=True)
+        rows.append(replace(lane, **others[lane.key], successes=successes, failures=failures))
+    rows.sort(key=lambda lane: (not lane.retrying, not lane.waiting, lane.name))
+    return CursorPage(
+        rows=rows, total=retrying[0].total if retrying else 0, truncated=len(by_key) > MAX_LANES, scan_limit=MAX_LANES
+    )
+
+
+def _render(sql: str, source: str) -> str:
+    return sql.format(table=source, lane=pauses.LANE_FIELDS[Source(source)])
+
+
+def _count_retrying(sources: Sequence[str], limit: int) -> list[Row]:
+    """Return a row for each of the largest lanes. Each also has the numbers of all `lanes`, and their `total`."""
+    if not sources:
+        return []
+    by_lane = " UNION ALL ".join(_render(_RETRYING_SQL, source) for source in sources)
+    sql = f"""
+        SELECT *, count(*) OVER () AS lanes, (sum(retrying) OVER ())::bigint AS total FROM ({by_lane}) l
+         ORDER BY retrying DESC, key LIMIT %s
+    """  # noqa: S608 - built from constants
+    return fetch_all(sql, [limit])
+
+
+def _build_retrying_lane(row: Row) -> Lane:
+    return Lane(source=row.source, key=row.key, retrying=row.retrying, failing_since=row.failing_since)
+
+
+def _add_names_and_pauses(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:
+    keys = {lane.key or "" for lane in lanes}
+    names = {each.key: each.name for each in Perspective.objects.filter(pk__in=keys)} if source == PERSPECTIVES else {}
+    source_pause, lane_pauses = pauses.get_for_lanes(source, keys, now)
+    return [
+        replace(lane, name=names.get(key := lane.key or "", key), pause=source_pause or lane_pauses.get(key))
+        for lane in lanes
+    ]
+
+
+def _add_latest(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:
+    column = pauses.LANE_FIELDS[Source(source)]
+    retrying = get_queued(source).filter(failing_since__isnull=False).order_by(f"-{column}", "-failing_since")
+    first, *others = [retrying.filter(**{column: lane.key}).values("pk")[:1] for lane in lanes]
+    rows = list(with_state(source, now).filter(pk__in=first.union(*others, all=True) if others else first))
+    latest = {
+        getattr(row, column): message for row, message in zip(rows, build_messages(source, rows, now), strict=True)
+    }
+    return [replace(lane, latest=latest.get(lane.key)) for lane in lanes]

@@ -1,0 +1,116 @@
+"""Run or dead-letter many queued messages: a confirmation, and then one request for each batch."""
+
+from datetime import datetime
+from typing import Any
+
+from django.contrib import messages
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse, QueryDict
+from django.shortcuts import redirect, render
+from django.urls import reverse
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+from django.views.decorators.http import require_POST
+from django_htmx.http import HttpResponseClientRedirect
+
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import SOURCES, LetterFilter
+from deadletters.triage.queues import bulk
+from deadletters.triage.queues.queries.messages import get_messages
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.http import get_list_url, wants_fragment
+from deadletters.web.common.selection import SELECTED
+from deadletters.web.queues.forms import BulkDeadLetterForm, BulkMessagesForm, SelectMessagesForm
+from deadletters.web.queues.messages import FILTERS
+from queues.core.sources import SHORT_NAMES
+
+FORMS = {bulk.RUN_NOW: BulkMessagesForm, bulk.DEAD_LETTER: BulkDeadLetterForm}
+
+
+@require_permission(*bulk.PERMISSIONS.values())
+@require_POST
+def confirm(request: HttpRequest, source: str) -> HttpResponse:
+    """Fix the selection, and show what the action will do."""
+    form = SelectMessagesForm(request.POST)
+    if not form.is_valid():
+        return invalid_request(request, " ".join(map(str, form.non_field_errors())) or _("The selection is invalid."))
+    data = form.cleaned_data
+    try:
+        filters = FILTERS[source].parse(QueryDict(data["filter"]))
+        scope = data["message"] if data["scope"] == SELECTED else filters
+        preview = bulk.prepare(source=SOURCES[source], action=data["action"], scope=scope, user=request.user)
+    except ValidationError as error:
+        return invalid_request(request, error_message(error))
+    selection, effects = preview.selection, preview.effects
+    context = {
+        **_get_context(selection),
+        "form": FORMS[selection.action](initial={"selection": selection.sign(request.user)}),
+        "preview": preview,
+        "selected": get_messages(selection.source, preview.messages.ids),
+        "released": get_messages(selection.source, effects.released.ids),
+        "cancel_url": f"{reverse('deadletters:message_list', args=[source])}?{filters.query()}",
+    }
+    return render(request, "deadletters/queues/bulk_confirm.html", context)
+
+
+@require_permission(*bulk.PERMISSIONS.values())
+@require_POST
+def apply(request: HttpRequest) -> HttpResponse:
+    """Act on one batch. While messages remain, show the progress, with a form that htmx submits at once."""
+    try:
+        selection = bulk.Selection.unsign(request.POST.get("selection", ""), request.user)
+    except ValidationError as error:
+        return invalid_request(request, error_message(error))
+    form = FORMS[selection.action](request.POST)
+    if not form.is_valid():
+        context = _get_context(selection) | {"form": form}
+        return render(request, "deadletters/queues/bulk_confirm.html", context, status=form.status_code)
+
+    reason = form.cleaned_data["reason"]
+    selection = bulk.apply(selection, user=request.user, reason=reason)
+    if selection.positions:
+        context = _get_context(selection) | {"token": selection.sign(request.user), "reason": reason}
+        template = "_bulk_progress.html" if wants_fragment(request) else "bulk_progress.html"
+        return render(request, f"deadletters/queues/{template}", context)
+    level = messages.WARNING if selection.running else messages.SUCCESS
+    messages.add_message(request, level, _describe_result(selection))
+    url = _get_result_url(selection)
+    return HttpResponseClientRedirect(url) if wants_fragment(request) else redirect(url)
+
+
+def _get_context(selection: bulk.Selection) -> dict[str, Any]:
+    count, source = selection.total, SHORT_NAMES[selection.source]
+    if selection.action == bulk.DEAD_LETTER:
+        title = ngettext("Dead-letter %(count)s message", "Dead-letter %(count)s messages", count)
+    else:
+        title = ngettext("Run %(count)s message now", "Run %(count)s messages now", count)
+    return {
+        "title": title % {"count": f"{count:,}"},
+        "selection": selection,
+        "source": source,
+        "cancel_url": reverse("deadletters:message_list", args=[source]),
+        "now": datetime.fromisoformat(selection.selected_at),
+    }
+
+
+def _describe_result(selection: bulk.Selection) -> str:
+    changed, running, gone = selection.changed, selection.running, selection.gone
+    if selection.action == bulk.DEAD_LETTER:
+        summary = ngettext("Dead-lettered %(count)s message.", "Dead-lettered %(count)s messages.", changed)
+    else:
+        summary = ngettext("%(count)s message is due now.", "%(count)s messages are due now.", changed)
+    sentences = [summary % {"count": f"{changed:,}"}]
+    if running:
+        sentences.append(_("Skipped %(count)s that a worker had claimed.") % {"count": f"{running:,}"})
+    if gone:
+        sentences.append(_("Skipped %(count)s that had left the queue.") % {"count": f"{gone:,}"})
+    return " ".join(sentences)
+
+
+def _get_result_url(selection: bulk.Selection) -> str:
+    """Return the list of the new letters, from which a mistake can be recovered, or else the queue."""
+    source = SHORT_NAMES[selection.source]
+    if selection.action != bulk.DEAD_LETTER or not selection.changed:
+        return reverse("deadletters:message_list", args=[source])
+    return get_list_url(LetterFilter(status="held", cause="operator", source=source, since=selection.selected_at))
