@@ -10,7 +10,7 @@ from pathlib import Path
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 
-from queues import Terminal, handles, projects
+from queues import Subject, Terminal, attributed, handles, projects
 
 
 def get_path(name):
@@ -83,6 +83,14 @@ def fail_until_gate(message):
     succeed(message)
     if not get_path("gate").exists():
         raise LookupError("no such warehouse")
+
+
+@handles("test.Mail")
+def mail_once_fixed(message):
+    with attributed(Subject("order", message.payload["order"])):
+        write(message)
+        if not get_path("gate").exists():
+            raise KeyError("total")
 
 
 @handles("test.Sleep")
