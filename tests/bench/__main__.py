@@ -28,6 +28,7 @@ ON_REQUEST = {
     "idle_recycled": "tests.bench.incidents.idle_recycled",
     "busy_alert_recycled": "tests.bench.incidents.busy_alert_recycled",
     "appends": "tests.bench.perspectives.appends",
+    "bulk_dead_letter": "tests.bench.queued.bulk_dead_letter",
     "catch_up": "tests.bench.perspectives.catch_up",
     "celery_preview": "tests.bench.previews.celery_preview",
     "celery_capture": "tests.bench.capture.celery_capture",
@@ -54,6 +55,7 @@ ON_REQUEST = {
     "masking": "tests.bench.masking.masking",
     "moves": "tests.bench.moves.moves",
     "outdated_statistics": "tests.bench.bursts.outdated_statistics",
+    "queued_pages": "tests.bench.queued.queued_pages",
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
     "regexes": "tests.bench.regexes.regexes",
     "runs": "tests.bench.runs.runs",
@@ -61,6 +63,7 @@ ON_REQUEST = {
     "payload_search": "tests.bench.pages.payload_search",
     "retention": "tests.bench.retention.retention",
     "scheduler_scan": "tests.bench.scheduler_scan.scheduler_scan",
+    "send_and_write": "tests.bench.queued.send_and_write",
     "subject_backfill": "tests.bench.subject_rules.subject_backfill",
     "subject_rule": "tests.bench.subject_rules.subject_rule",
 }
