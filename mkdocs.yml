@@ -30,6 +30,7 @@ nav:
       - tutorial.md
   - On call:
       - operator-guide/troubleshooting.md
+      - operator-guide/queues.md
       - operator-guide/triage.md
       - operator-guide/recovery.md
       - operator-guide/automatic-recovery.md

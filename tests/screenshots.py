@@ -21,6 +21,13 @@ WIDTH, MARGIN = 1280, 12
 FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking", "--disable-lcd-text"]
 KEPT_VARIABLES = ("DEADLETTERS_CACHE_DIR", "DEADLETTERS_THIRD_PARTY_SERVERS")
 CARD_DECLINED = "deadletters.standalone.demo.handlers.payments.CardDeclined"
+SEND_RECEIPTS = """
+from queues import send
+for number in range(28):
+    customer = ("ines-4", "omar-17", "yuki-9", "lena-31")[number % 4]
+    order = {"order_id": str(1030 + number), "customer": customer, "email": f"{customer}@example.com"}
+    send("shop.SendReceipt", order | {"scenario": "old template"}, max_attempts=10)
+"""
 REPLACE_ROOT = """(root) => {
     const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
     while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replaceAll(root + "/", "/app/");
@@ -83,6 +90,25 @@ def show_policies(page: Page) -> Locator:
     return page.locator("#default-policies")
 
 
+def show_queues(page: Page) -> Locator:
+    command = [sys.executable, "-m", "deadletters.standalone", "manage", "shell", "--command", SEND_RECEIPTS]
+    subprocess.run(command, check=True)
+    page.goto("/queues/")
+    expect(page.locator(".lanes [data-row]").first.locator("[data-label=Retrying]")).to_have_text("28")
+    return page.locator(".lanes [data-row]").nth(4)
+
+
+def show_messages(page: Page) -> Locator:
+    page.goto("/queues/inbox/?type=shop.SendReceipt&state=retrying")
+    return page.locator(".message-table [data-row]").nth(3)
+
+
+def show_dead_letter(page: Page) -> Locator:
+    page.goto("/queues/inbox/?type=shop.SendReceipt&payload=customer=ines-4")
+    page.get_by_role("button", name="Dead-letter all").click()
+    return page.locator("#selected [data-row]").nth(1)
+
+
 PICTURES = {
     "overview.png": show_overview,
     "group.png": show_group,
@@ -90,19 +116,21 @@ PICTURES = {
     "subject.png": show_subject,
     "review.png": show_review,
     "policies.png": show_policies,
+    "queues.png": show_queues,
+    "messages.png": show_messages,
+    "dead-letter.png": show_dead_letter,
 }
 """Each function opens a page, and returns the element below which its picture ends. They run in this order."""
 
 
 @contextmanager
 def run_demo() -> Iterator[tuple[str, str]]:
-    """Start the demo on servers of its own, whatever the environment names. Yield its URL and password."""
+    """Start the demo on servers of its own, and name them in the environment. Yield its URL and password."""
     ours = ("DEADLETTERS_", "DATABASE_URL", "CELERY_", "DJANGO_")
-    environment = {
-        name: value for name, value in os.environ.items() if name in KEPT_VARIABLES or not name.startswith(ours)
-    }
+    for name in [name for name in os.environ if name.startswith(ours) and name not in KEPT_VARIABLES]:
+        del os.environ[name]
     with temporary_data_dir() as data:
-        environment |= {
+        os.environ |= {
             "DEADLETTERS_DEMO": "on",
             "DEADLETTERS_DATA_DIR": str(data),
             "DEADLETTERS_PORT": str(get_free_port()),
@@ -110,7 +138,7 @@ def run_demo() -> Iterator[tuple[str, str]]:
             "DEADLETTERS_RETENTION_DAYS": "recovered=30,given_up=365",
         }
         command = [sys.executable, "-m", "deadletters.standalone", "run"]
-        with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as demo:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as demo:
             try:
                 login = re.match(r"(\S+) .* password: (\S+)", demo.stdout.readline())
                 assert login, "The demo did not start."
