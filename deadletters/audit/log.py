@@ -26,6 +26,7 @@ from deadletters.base.rights import SourceDenied, explain_refusal, explain_selec
 from deadletters.common.text import make_storable
 from deadletters.models import AuditText, DeadLetter, OperatorAction, TokenName
 from deadletters.models.activity import NAME_PREFIX
+from queues.db import fetch_value
 from queues.masking.text import mask_and_truncate, mask_text
 
 DENIED = "denied"
@@ -133,6 +134,9 @@ def record_many(
     """Append several entries with a fixed number of queries. Each mapping holds the other arguments of `record()`."""
     reason = mask_text(make_storable(reason))
     shared = {"actor": actor.name, "actor_id": actor.id, "action": action, **_describe_client()}
+    entries = list(entries)
+    if len(entries) > 1:  # Django inserts many rows much faster if none of them uses a database default.
+        shared |= {"at": fetch_value("SELECT statement_timestamp()"), "fixed_reason": ""}
     texts: dict[str, AuditText] = {}
     rows = []
     for entry in entries:
@@ -141,7 +145,9 @@ def record_many(
         fixed_after, after = _split_values(action, columns.pop("after", None))
         text = None
         if before or after or reason:
-            text = texts.setdefault(json.dumps([before, after]), AuditText(before=before, after=after, reason=reason))
+            if (key := json.dumps([before, after])) not in texts:
+                texts[key] = AuditText(before=before, after=after, reason=reason)
+            text = texts[key]
         rows.append(OperatorAction(**shared, **columns, fixed_before=fixed_before, fixed_after=fixed_after, text=text))
     AuditText.objects.bulk_create(texts.values())
     return OperatorAction.objects.bulk_create(rows)
