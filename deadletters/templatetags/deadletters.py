@@ -234,9 +234,9 @@ def source_slug(source: str) -> str:
 
 
 @register.filter
-def capped(number: int) -> str:
-    """Format the result of a count that stops above MAX_COUNTED."""
-    return "10,000+" if number > MAX_COUNTED else f"{number:,}"
+def capped(number: int, cap: int = MAX_COUNTED) -> str:
+    """Format the result of a count that stops above `cap`."""
+    return f"{cap:,}+" if number > cap else f"{number:,}"
 
 
 @register.filter

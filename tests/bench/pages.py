@@ -128,7 +128,7 @@ def payload_search(bench: Bench) -> None:
 
 def sign_in() -> tuple[Client, User]:
     client = Client(headers={"host": "localhost"}, raise_request_exception=False)
-    reader = User.objects.create_superuser("reader")
+    reader, _is_new = User.objects.get_or_create(username="reader", is_superuser=True, is_staff=True)
     client.force_login(reader)
     return client, reader
 

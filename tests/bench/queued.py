@@ -1,8 +1,8 @@
 """The pages and actions for queued messages, and what their indexes cost senders and drainers."""
 
 import tracemalloc
+from dataclasses import replace
 from functools import partial
-from urllib.parse import urljoin
 
 from django.test import Client
 
@@ -37,6 +37,7 @@ PAGES = {
     "search": "/search?q=q10",
     "payload filter": "/queues/inbox/?payload=customer%3Dc7",
 }
+CHECKED_PAGES = ("overview", "Queues", "subject")
 
 
 def queued_pages(bench: Bench) -> None:
@@ -46,23 +47,23 @@ def queued_pages(bench: Bench) -> None:
     execute("VACUUM ANALYZE")
     client, _reader = sign_in()
 
-    def measure(name: str, url: str, **headers: str) -> float:
-        get = partial(client.get, url, headers=headers, follow=True)
-        response = get()  # This request also warms the caches.
-        assert response.status_code == 200, url
-        if "data-timed-out" in response.text:
-            print(f"  {name} ran out of time")
-        return bench.report(
-            name, "ms", [Sample(timed(get) * 1_000) for _ in range(bench.repeats * REQUESTS_PER_REPEAT)]
-        )
+    def measure(url: str, **headers: str) -> Sample:
+        return Sample(timed(partial(client.get, url, headers=headers, follow=True)) * 1_000)
 
-    times = {name: measure(name, url) for name, url in PAGES.items()}
-    assert "KeyError: total" in client.get(PAGES["subject"]).text
-    for name in ("overview", "Queues", "subject"):
+    cases, checked = {}, []
+    for name, url in PAGES.items():
+        response = client.get(url, follow=True)  # This request also warms the caches.
+        assert response.status_code == 200, url
+        assert "data-timed-out" not in response.text, url
+        cases[name] = partial(measure, url)
+        if name in CHECKED_PAGES:
+            assert "bench.Type10" in response.text, url
+            sections = {each: partial(measure, each, hx_request="true") for each in find_lazy_sections(response.text)}
+            cases |= sections
+            checked += [name, *sections]
+    times = replace(bench, repeats=bench.repeats * REQUESTS_PER_REPEAT).measure("ms", cases)
+    for name in checked:
         bench.check(f"{name} / list", times[name] / times["list"], at_most=3)
-        for url in find_lazy_sections(client.get(PAGES[name]).text):
-            section = measure(f"{name}: {url}", urljoin(PAGES[name], url), hx_request="true")
-            bench.check(f"{name}: {url} / list", section / times["list"], at_most=3)
 
 
 def bulk_dead_letter(bench: Bench) -> None:

@@ -101,7 +101,7 @@ def _render_overview(
                 "source": source,
                 "affected_sources": pauses.get_affected_sources(source, ""),
                 "depth": section,
-                "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, now=now)),
+                "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, depth=total, now=now)),
                 "total": section.value.total(total) if section.value else total,
                 "pause": active_pauses.value.by_source.get(source) if active_pauses.value else None,
             }

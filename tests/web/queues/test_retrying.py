@@ -161,7 +161,19 @@ def project_totals(db, handlers):
     subscribe()
 
 
-def test_counts_and_lanes_beyond_their_limits_say_so(page, monkeypatch):
+@pytest.mark.parametrize(("max_depth", "waiting"), [(6, "3"), (5, "2+")])
+def test_only_retrying_messages_are_counted_exactly_in_a_deep_queue(page, monkeypatch, max_depth, waiting):
+    monkeypatch.setattr(lanes, "MAX_EXACT_DEPTH", max_depth)
+    monkeypatch.setattr(lanes, "COUNT_CAP", 2)
+    for failing_since in (None, NOON) * 3:
+        create_message(message_type=MAIL, failing_since=failing_since)
+
+    lane = get_lane(page.get("/queues/"), MAIL)
+
+    assert (lane["Waiting"], lane["Retrying"]) == (waiting, "3")
+
+
+def test_lanes_beyond_the_limit_are_announced(page, monkeypatch):
     monkeypatch.setattr(lanes, "MAX_LANES", 2)
     for name in "abc":
         create_message(message_type=name, failing_since=NOON if name == "c" else None)

@@ -17,7 +17,9 @@ from queues.db import Row, as_dict, fetch_all, fetch_distinct, fetch_value
 from queues.models import Perspective, Source, SourcePause
 
 MAX_LANES = 200
-COUNT_CAP = 10_000
+MAX_EXACT_DEPTH = 50_000
+COUNT_CAP = 1_000
+"""Where the counts of waiting and delayed messages stop, in a queue of more than `MAX_EXACT_DEPTH` messages."""
 HOURS = 24
 
 _IS_QUEUED = "processed_at IS NULL AND cycle > 0"  # As in `get_queued`.
@@ -56,7 +58,7 @@ class Lane:
         name: The key, or the newest name of a perspective.
         retrying: The exact number of retrying messages. The first of them failed at `failing_since`.
         latest: The retrying message that began to fail last.
-        waiting, delayed: The other messages that are due, and that are not. Each is at most `COUNT_CAP` + 1.
+        waiting, delayed: The other messages that are due, and that are not. Each is at most `count_cap` + 1.
         successes, failures: The attempts in each of the last `HOURS` hours, oldest first.
     """
 
@@ -69,6 +71,7 @@ class Lane:
     pause: SourcePause | None = None
     waiting: int = 0
     delayed: int = 0
+    count_cap: int = COUNT_CAP
     oldest_due_at: datetime | None = None
     successes: Sequence[int] = ()
     failures: Sequence[int] = ()
@@ -109,10 +112,11 @@ def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retryi
     return Retrying(lanes=lanes, lane_count=rows[0].lanes if rows else 0, total=rows[0].total if rows else 0)
 
 
-def list_lanes(source: str, *, now: datetime) -> CursorPage[Lane]:
+def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[Lane]:
     """Return the lanes that have messages, or had attempts in the last `HOURS` hours. Retrying ones come first.
 
-    `total` is the number of the queue's retrying messages. The result is `truncated` at `MAX_LANES`.
+    `depth` is the number of messages in the queue, if it is known.
+    The result's `total` is the number of its retrying messages. It is `truncated` at `MAX_LANES`.
     """
     retrying = _count_retrying([source], MAX_LANES + 1)
     by_key = {row.key: _build_retrying_lane(row) for row in retrying}
@@ -129,7 +133,8 @@ def list_lanes(source: str, *, now: datetime) -> CursorPage[Lane]:
         return CursorPage(rows=[], total=0)
 
     lanes = _add_names_and_pauses(source, list(by_key.values())[:MAX_LANES], now)
-    params: dict[str, Any] = {"keys": [lane.key for lane in lanes], "now": now, "limit": COUNT_CAP + 1}
+    cap = COUNT_CAP if depth is None or depth > MAX_EXACT_DEPTH else MAX_EXACT_DEPTH
+    params: dict[str, Any] = {"keys": [lane.key for lane in lanes], "now": now, "limit": cap + 1}
     others = {row.key: as_dict(row, without="key") for row in fetch_all(_render(_NOT_RETRYING_SQL, source), params)}
     tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
     columns = ("task", "hour", F("succeeded") + F("logged_error"), "failed_attempts")
@@ -139,7 +144,7 @@ def list_lanes(source: str, *, now: datetime) -> CursorPage[Lane]:
     rows = []
     for lane in lanes:
         successes, failures = zip(*(attempts.get((tasks[lane.key], hour), (0, 0)) for hour in hours), strict=True)
-        rows.append(replace(lane, **others[lane.key], successes=successes, failures=failures))
+        rows.append(replace(lane, **others[lane.key], count_cap=cap, successes=successes, failures=failures))
     rows.sort(key=lambda lane: (not lane.retrying, not lane.waiting, lane.name))
     return CursorPage(
         rows=rows, total=retrying[0].total if retrying else 0, truncated=len(by_key) > MAX_LANES, scan_limit=MAX_LANES
