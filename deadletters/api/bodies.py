@@ -242,6 +242,10 @@ class RecoveryScope(CommentBody):
     )
 
 
+class RecoveryResume(RecoveryScope):
+    force = serializers.BooleanField(default=False, help_text="Also end a pause that another user made.")
+
+
 class QueueScope(CommentBody):
     queue = serializers.ChoiceField(list(QUEUES))
     name = serializers.CharField(
@@ -251,4 +255,4 @@ class QueueScope(CommentBody):
 
 class QueuePause(QueueScope):
     until = TimeField(**CLEARABLE, help_text="When the pause ends by itself.")
-    allow_unknown = serializers.BooleanField(required=False, help_text="Pause even if nothing knows the name.")
+    allow_unknown = serializers.BooleanField(required=False, help_text="Pause even if the name is unknown.")

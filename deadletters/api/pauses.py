@@ -34,7 +34,7 @@ class RecoveryPause(Endpoint):
 
 
 class RecoveryResume(Endpoint):
-    @Operation(id="resume_recovery", permissions=[RECOVER], body=bodies.RecoveryScope, response=PAUSE_CHANGE)
+    @Operation(id="resume_recovery", permissions=[RECOVER], body=bodies.RecoveryResume, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
         """End the pause of recovery that has the same sources."""
         return PAUSE_CHANGE.serialize(pausing.resume(user=request.user, **data))
@@ -59,6 +59,7 @@ class QueueResume(Endpoint):
     @Operation(id="resume_queue", permissions=[TRIAGE], body=bodies.QueueScope, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
         """End the pause that has the same queue and name."""
-        is_changed = pauses.resume_scope(user=request.user, source=QUEUES[data.pop("queue")], **data)
-        message = _("Resumed.") if is_changed else _("There is no such pause. Nothing was changed.")
+        source = QUEUES[data.pop("queue")]
+        is_changed = pauses.resume_scope(user=request.user, source=source, **data)
+        message = pauses.describe_resume(source, is_changed=is_changed)
         return PAUSE_CHANGE.serialize(is_changed=is_changed, message=message)

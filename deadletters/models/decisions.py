@@ -55,7 +55,7 @@ class Decision(StrEnum):
 
     # Open, and set aside.
     RUN_PAUSED = "run_paused", _SET_ASIDE, _("The run is paused until a person resumes or stops it.")
-    RECOVERY_PAUSED = "recovery_paused", _SET_ASIDE, _("Recovery is paused, and carries on when a person resumes it.")
+    RECOVERY_PAUSED = "recovery_paused", _SET_ASIDE, _("It waits until a person resumes recovery.")
 
     # Open, and left to a person.
     MANUAL = ("manual", _PERSON, _("No policy recovers this failure, so fix the cause and recover, or give up."))

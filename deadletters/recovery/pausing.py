@@ -33,6 +33,7 @@ from deadletters.triage.letters.queries.sources import check_source
 from deadletters.triage.queues.pauses import clean_reason
 from queues.core.sources import BROKER, INBOX
 from queues.db import fetch_all, uuid_array
+from queues.masking.text import mask_text
 from queues.models import SourcePause
 from queues.models.controls import RECOVERY
 from queues.store.controls import database_now
@@ -103,8 +104,10 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
 
 
 @transaction.atomic
-def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result:
+def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "", force: bool = True) -> Result:
     """End the pauses that `pause` makes with the same arguments. The message names any sources that stay paused.
+
+    Without `force`, the pauses of other users remain, so that a deploy script cannot end one made in an emergency.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -112,6 +115,9 @@ def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Resul
     actor, values = _authorize(user, sources)
     lock_pauses()
     pauses = get_recovery_pauses().filter(value__in=values)
+    kept = None if force else pauses.exclude(paused_by=actor.name).first()
+    if kept:
+        pauses = pauses.filter(paused_by=actor.name)
     if ended := set(pauses.values_list("value", flat=True)):
         pauses.update(until=Now())
         log.record(actor=actor, action="resume_recovery", after={"sources": _describe_for_audit(ended)}, reason=reason)
@@ -119,9 +125,13 @@ def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Resul
         wakeups.wake_dispatcher()
         message = _("Ended the pause of recovery for %(sources)s.") % {"sources": describe(ended)}
     else:
-        message = _("There is no pause of recovery for %(sources)s.") % {"sources": describe(values)}
+        message = _("Nothing was changed.")
     if remaining := set(get_recovery_pauses().values_list("value", flat=True)):
-        message += " " + _("Another pause still applies to %(sources)s.") % {"sources": describe(remaining)}
+        message += " " + _("Recovery is still paused for %(sources)s.") % {"sources": describe(remaining)}
+    elif not ended:
+        message += " " + _("Recovery is not paused.")
+    if kept:
+        message += " " + _("Use force to end the pause that %(user)s made.") % {"user": mask_text(kept.paused_by)}
     return Result(is_changed=bool(ended), message=message)
 
 

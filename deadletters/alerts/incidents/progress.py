@@ -19,7 +19,10 @@ SAMPLE_SIZE = 20
 """The newest letters of each kind, on each page, whose wait is examined. So is the oldest."""
 
 _KINDS_SQL = f"""
-SELECT k.*, f.group_id, (SELECT p.resumed_at FROM deadletters_get_recovery_pause(k.source) p) AS resumed_at,
+SELECT k.*, f.group_id,
+       -- The latest pause of recovery is not part of the outage. Earlier ones are not stored.
+       k.first_failed_at + (SELECT greatest(max(p.until - greatest(p.paused_at, k.first_failed_at)), interval '0')
+                              FROM queues_pauses p WHERE p.source = 'recovery' AND p.value IN ('', k.source)) AS since,
        deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[k.source], %(now)s) AS is_muted
   FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.lane, l.is_held,
                -- A person who releases a letter gives automation its time again.
@@ -160,8 +163,7 @@ def _add_waits(progress: Progress, kinds: list[Row], now: datetime) -> None:
 def _add_automatic_wait(progress: Progress, kind: Row, wait: Wait, now: datetime) -> None:
     progress.automatic_waits.setdefault(kind.task, wait)
     if not kind.is_muted and not kind.is_held:
-        since = max(kind.first_failed_at, kind.resumed_at or kind.first_failed_at)  # A pause is not an outage.
-        progress.failing_since[kind.task] = min(since, progress.failing_since.get(kind.task, since))
+        progress.failing_since[kind.task] = min(kind.since, progress.failing_since.get(kind.task, kind.since))
         if kind.group_id:
             progress.failing_groups.setdefault(kind.task, set()).add(kind.group_id)
     if retry_at := wait.decision.waits_until or (now if wait.decision.decision in _DUE_NOW else None):

@@ -29,22 +29,24 @@ LANES = {"inbox": "message type", "outbox": "destination", "perspectives": "pers
 
 def register(subparsers: Any) -> None:
     add_subcommand(subparsers, "pauses", handle_list, "list the pauses of recovery and of the queues")
-    _add_targets(subparsers, "resume", handle_resume_recovery, handle_resume_queue)
-    for parser in _add_targets(subparsers, "pause", handle_pause_recovery, handle_pause_queue):
+    recovery, *_queues = _add_targets(subparsers, "resume", handle_resume_recovery, handle_resume_queue)
+    recovery.add_argument("--force", action="store_true", help="also end a pause that another user made")
+    _recovery, *queues = _add_targets(subparsers, "pause", handle_pause_recovery, handle_pause_queue)
+    for parser in queues:
         parser.add_argument(
             "--until", metavar="TIME", type=datetime.fromisoformat, help="end time, such as 2026-01-31T12:00+00:00"
         )
-        parser.add_argument("--allow-unknown", action="store_true", help="pause even if nothing knows the name")
+        parser.add_argument("--allow-unknown", action="store_true", help="pause even if the name is unknown")
 
 
 def _add_targets(subparsers: Any, verb: str, for_recovery: Handler, for_queue: Handler) -> list[ArgumentParser]:
-    """Add `pause` or `resume` with a subcommand for each target, and return the parsers of the queues."""
+    """Add `pause` or `resume` with a subcommand for each target, and return their parsers, recovery first."""
     command = subparsers.add_parser(verb, help=f"{verb} all recovery, or a built-in queue")
     targets = command.add_subparsers(metavar="TARGET", required=True)
     recovery = add_subcommand(targets, "recovery", for_recovery, f"{verb} all recovery")
     recovery.add_argument("--source", action="append", type=parse_non_empty, help="only this source; can be repeated")
     add_comment_option(recovery)
-    parsers = []
+    parsers = [recovery]
     for queue, lane in LANES.items():
         parser = add_subcommand(targets, queue, for_queue, f"{verb} the {queue}, or one {lane}")
         parser.add_argument("name", nargs="?", type=parse_non_empty, help=f"the {lane} (default: all)")
@@ -76,7 +78,10 @@ def handle_pause_recovery(context: Context) -> int:
 
 
 def handle_resume_recovery(context: Context) -> int:
-    result = pausing.resume(user=context.user, sources=context.options.source or (), reason=context.options.comment)
+    options = context.options
+    result = pausing.resume(
+        user=context.user, sources=options.source or (), reason=options.comment, force=options.force
+    )
     return _write_change(context, result.message, is_changed=result.is_changed)
 
 
@@ -103,9 +108,10 @@ def handle_pause_queue(context: Context) -> int:
 
 def handle_resume_queue(context: Context) -> int:
     options = context.options
-    if pauses.resume_scope(user=context.user, source=options.queue, value=options.name or "", reason=options.comment):
-        return _write_change(context, "Resumed.", is_changed=True)
-    return _write_change(context, "There is no such pause. Nothing was changed.", is_changed=False)
+    is_changed = pauses.resume_scope(
+        user=context.user, source=options.queue, value=options.name or "", reason=options.comment
+    )
+    return _write_change(context, pauses.describe_resume(options.queue, is_changed=is_changed), is_changed=is_changed)
 
 
 def _write_change(context: Context, message: str, *, is_changed: bool) -> int:

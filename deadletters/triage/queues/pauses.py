@@ -67,7 +67,7 @@ def pause(
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
-        ValidationError: The scope is invalid, `until` is not in the future, or nothing knows the name and
+        ValidationError: The scope is invalid, `until` is not in the future, or the name is unknown and
             `allow_unknown` is not set.
         AlreadyPaused: An active pause has the same scope.
     """
@@ -137,6 +137,17 @@ def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "") -
     for source_pause in source_pauses:
         resume(pause_id=source_pause.pk, user=user, reason=reason)
     return bool(source_pauses)
+
+
+def describe_resume(source: str, *, is_changed: bool) -> str:
+    """Return the translated result of a resume, with the number of pauses that remain in the queue."""
+    message = _("Resumed.") if is_changed else _("There is no such pause. Nothing was changed.")
+    remaining = get_active(controls.database_now()).filter(source=source)
+    if remaining.filter(value="").exists():
+        return f"{message} {_('The whole queue is still paused.')}"
+    if count := remaining.count():
+        return f"{message} {_('Other pauses in this queue: %(count)s.') % {'count': count}}"
+    return message
 
 
 @transaction.atomic

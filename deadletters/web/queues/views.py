@@ -77,11 +77,11 @@ def pause(request: HttpRequest) -> HttpResponse:
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
     """End a pause. Answers 409 if it has already ended."""
     try:
-        pauses.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
+        ended = pauses.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
     except SourcePause.DoesNotExist:
         conflict = _("That pause had already ended. Nothing was changed.")
         return _render_overview(request, conflict=conflict, status=HTTPStatus.CONFLICT)
-    messages.success(request, _("Resumed."))
+    messages.success(request, pauses.describe_resume(ended.source, is_changed=True))
     return redirect("deadletters:queue_overview")
 
 

@@ -30,6 +30,17 @@ def test_outage_calls_a_person_only_an_hour_after_the_resume(timeline, operator)
     assert timeline.get_pages() == [(240, "trigger")]
 
 
+def test_short_pauses_do_not_hide_an_outage(timeline, operator):
+    fail(ConnectionRefusedError())
+
+    for _ in range(2):
+        timeline.run(45, step=15)
+        pausing.pause(user=operator)
+        pausing.resume(user=operator)
+
+    assert [action for _minute, action in timeline.get_pages()] == ["trigger"]
+
+
 def test_letter_that_needs_a_person_still_calls_one(timeline, operator):
     pausing.pause(user=operator)
     fail(Terminal("declined"))

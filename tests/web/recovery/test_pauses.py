@@ -128,6 +128,30 @@ def test_script_does_not_end_the_pause_of_a_team(member):
     assert get_paused_sources().names == {INBOX, BROKER}
 
 
+@pytest.mark.parametrize("interface", ["command", "API"])
+def test_script_needs_force_to_end_the_pause_of_another_user(operator, interface):
+    def resume(force):
+        if interface == "API":
+            return api.post("recovery/resume/", {"force": force}).json()["message"]
+        return shell.run("resume", "recovery", *["--force"] * force).out
+
+    api = APIClient("Operators")
+    pausing.pause(user=operator, reason="double charges")
+
+    assert "olga" in resume(force=False)
+    assert get_paused_sources()
+    resume(force=True)
+    assert not get_paused_sources()
+
+
+def test_resume_of_a_type_says_that_its_queue_is_still_paused(handlers):
+    handles("test.N")(lambda message: None)
+    shell.run("pause", "inbox")
+    shell.run("pause", "inbox", "test.N")
+
+    assert "still paused" in shell.run("resume", "inbox", "test.N").out
+
+
 def test_single_recovery_is_refused_in_every_interface(page, operator):
     letter = create_letter()
     pausing.pause(user=operator)
