@@ -15,6 +15,7 @@ from deadletters.recovery import pausing
 from deadletters.reports.health import Activity, Health
 from deadletters.triage.groups.refingerprint import has_ungrouped_letters
 from deadletters.triage.queues.queries.lanes import is_any_retrying
+from deadletters.triage.queues.queries.streams import get_unreachable_destinations
 from deadletters.web.recovery.forms import PauseRecoveryForm
 from queues.models import SourcePause
 
@@ -47,6 +48,8 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
         return _("The dashboard is behind, so failures may be missing.")
     if load_section("retrying messages", is_any_retrying).value is not False:
         return _("Messages are retrying, and may become letters.")
+    if load_section("unreachable destinations", get_unreachable_destinations).value:
+        return _("A destination is unreachable, and its messages wait.")
     return ""
 
 

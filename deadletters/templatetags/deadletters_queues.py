@@ -116,7 +116,7 @@ def capped_count(count: int) -> str:
 def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str, Any, str]]:
     """Return (state, label, formatted count) for each state. A count from a partial scan is shown as "12+" or "?"."""
     rows = []
-    for state, count in depth.counts.items():
+    for state, count in {**depth.counts, "paused": depth.paused}.items():
         text = f"{count:,}"
         if state == "retrying" and lanes:
             text = f"{lanes.total:,}"

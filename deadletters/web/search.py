@@ -1,5 +1,6 @@
 """The search box in the header, which combines the searches for subjects, letters and queued messages."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -31,6 +32,8 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
 MAX_ROWS = 10
+_SUBJECT = re.compile(r"(?:[^\W\d]+[ :] ?)?#?([^\s:]*\d[^\s:]*)")
+"""Text such as "order 1042" or "#1042", of which a payload has only the ID."""
 
 
 @require_permission(permissions.VIEW)
@@ -69,9 +72,9 @@ def search(request: HttpRequest) -> HttpResponse:
             return redirect(url)
     subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
     context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
-    return render(
-        request, "deadletters/search.html", context | {"all_letters_url": get_list_url(filters), "queued": queued}
-    )
+    subject = _SUBJECT.fullmatch(text[:MAX_TEXT])
+    context |= {"all_letters_url": get_list_url(filters), "queued": queued}
+    return render(request, "deadletters/search.html", context | {"value": subject[1] if subject else text[:MAX_TEXT]})
 
 
 def _choose_only_result(

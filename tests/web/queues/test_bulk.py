@@ -10,7 +10,18 @@ from django.contrib.messages import get_messages
 from deadletters.models import AlertKind, AlertRule, DeadLetter, OperatorAction, RecoveryStatus, SourceLimit
 from deadletters.triage.letters import services as letter_services
 from deadletters.triage.queues import bulk, services
-from queues import NewMessage, append_event, handles, hooks, on_dead_letter, projects, publish, send, send_many
+from queues import (
+    NewMessage,
+    Terminal,
+    append_event,
+    handles,
+    hooks,
+    on_dead_letter,
+    projects,
+    publish,
+    send,
+    send_many,
+)
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, Stream
 from queues.perspectives import subscribe
@@ -81,6 +92,40 @@ def test_run_now_moves_all_retrying_messages(shop, confirm, submit):
 
     assert shop.mailed == Counter(range(60))
     assert get_result(response) == "60 messages are due now."
+
+
+def test_paused_messages_include_those_that_are_retrying(page, shop, confirm, submit):
+    shop.mail(1)
+    shop.fail()
+    create_pause(MAIL)
+    shop.mail(2)
+    shipment = shop.ship(3)
+    assert get_text(page.get("/queues/"), "#queue-inbox a[href$='state=paused'] b") == "2"
+
+    submit(confirm("dead_letter", "state=paused"))
+
+    assert get_queued_ids() == {shipment}
+
+
+def test_confirmation_of_run_now_names_the_messages_behind_a_recovery(shop, confirm, submit, operator):
+    errors = [Terminal("declined"), KeyError()]
+
+    @handles("shop.Charge", after_death="hold")
+    def charge(_message):
+        if errors:
+            raise errors.pop(0)
+
+    send("shop.Charge", {}, stream="a"), shop.ship(1, stream="a")
+    drain()
+    letter_services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
+    drain()
+
+    confirmation = confirm("run_now", "state=retrying")
+    submit(confirmation)
+    drain()
+
+    assert f"{SHIP} (1)" in get_text(confirmation, "[data-released]")
+    assert shop.shipped == {1: 1}
 
 
 def test_checked_messages_are_selected_whatever_the_filter(shop, confirm, submit):

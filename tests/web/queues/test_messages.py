@@ -182,7 +182,7 @@ def test_message_in_flight_shows_attempt_worker_and_build(page, handlers):
 
 
 @pytest.mark.parametrize(
-    ("error", "explanation"), [(Delay(3600), "handler"), (ValueError(), "failure"), (None, "sender")]
+    ("error", "explanation"), [(Delay(3600), "handler"), (ValueError(), "First failed"), (None, "sender")]
 )
 def test_delayed_message_explains_the_delay(page, handlers, error, explanation):
     @handles("t.T")

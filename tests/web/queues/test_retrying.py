@@ -6,7 +6,8 @@ from uuid import uuid4
 import pytest
 from django.db.models import F
 
-from deadletters.models import Note
+from deadletters.contents.subjects.holds import purge_unless_held
+from deadletters.models import DeadLetter, Note, RecoveryStatus
 from deadletters.triage.letters.search import update_index
 from deadletters.triage.queues import services
 from deadletters.triage.queues.queries import lanes
@@ -85,6 +86,7 @@ def test_overview_shows_an_unreachable_destination(page, shop):
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=NOON, retry_at=NOON)
 
     assert "bank" in get_text(page.get("/"), "#overview-retrying #unreachable")
+    assert not select(page.get("/"), "#figure-oldest .healthy")
 
 
 def test_empty_list_does_not_look_healthy_while_messages_retry(page, shop):
@@ -236,6 +238,33 @@ def test_subject_keeps_a_message_whose_later_attempts_name_another(page, handler
     assert str(letter_id) in page.get(SUBJECT_URL).text
 
 
+def test_letter_keeps_the_subjects_of_earlier_attempts(page, handlers):
+    errors = [attribute(ValueError(), Subject("order", 1042)), KeyError()]
+
+    @handles("shop.Charge", max_attempts=2)
+    def charge(_message):
+        raise errors.pop(0)
+
+    send("shop.Charge", {})
+    for _ in range(2):
+        drain()
+        advance(minutes=1)
+
+    assert str(DeadLetter.objects.get().pk) in page.get(SUBJECT_URL).text
+
+
+def test_note_outlasts_the_last_letter_while_a_message_names_its_subject(page, shop):
+    shop.mail(1042)
+    shop.fail()
+    for order in ("1042", "7"):
+        create_letter(subjects=[("order", order)], status=RecoveryStatus.RECOVERED)
+        page.post(f"/subject/notes?type=order&id={order}", {"text": f"About {order}"})
+
+    purge_unless_held(list(DeadLetter.objects.values_list("pk", flat=True)))
+
+    assert (DeadLetter.objects.count(), [note.text for note in Note.objects.all()]) == (0, ["About 1042"])
+
+
 def test_subject_shows_the_events_of_a_perspective(page, project_totals):
     append_event("order-1042", "shop.Placed", {"order": 1042})
     drain("wh_perspective_events")
@@ -289,10 +318,11 @@ def test_search_shows_both_letters_and_messages(page, shop):
     assert get_row_ids(page.get("/search", {"q": MAIL})) == [str(message_id)]
 
 
-def test_search_without_results_offers_the_payloads(page, shop):
+@pytest.mark.parametrize("text", ["1042", "#1042", "order 1042", "order:1042"])
+def test_search_without_results_offers_the_payloads(page, shop, text):
     message_id = shop.mail(1042)
 
-    (url,) = get_links(page.get("/search", {"q": "1042"}), "#queued a")
+    (url,) = get_links(page.get("/search", {"q": text}), "#queued a")
 
     assert get_row_ids(page.get(url)) == [str(message_id)]
 
@@ -336,6 +366,17 @@ def test_no_result_or_count_confirms_a_masked_value(page, shop, confirm):
         return [(each.status_code, get_text(each, "main").replace(text, "")) for each in responses]
 
     assert ask(secret) == ask(guess)
+
+
+def test_running_out_of_time_confirms_no_masked_value_or_part_of_one(page, shop, monkeypatch):
+    secret = f"z{uuid4().hex}"
+    send(MAIL, {"login": [{"password": secret}]}, headers={"authorization": f"Bearer {secret}", "note": secret * 2})
+    clock = iter(range(0, 10**9, 10**6))
+    monkeypatch.setattr("deadletters.triage.queues.queries.body_search.monotonic", lambda: next(clock))
+
+    for text in (secret[:20], secret):
+        assert not select(page.get("/search", {"q": text}), "[data-timed-out]")
+        assert not select(page.get("/queues/inbox/", {"payload": text}), "[data-timed-out]")
 
 
 def test_search_that_runs_out_of_time_says_so(page, shop, confirm, monkeypatch):

@@ -132,7 +132,7 @@ def test_script_does_not_end_the_pause_of_a_team(member):
 def test_script_needs_force_to_end_the_pause_of_another_user(operator, interface):
     def resume(force):
         if interface == "API":
-            return api.post("recovery/resume/", {"force": force}).json()["message"]
+            return api.post("recovery/resume/", {"force": force}).json()["detail"]
         return shell.run("resume", "recovery", *["--force"] * force).out
 
     api = APIClient("Operators")

@@ -88,7 +88,9 @@ BEGIN
                m.is_held IS TRUE AS is_held,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
-               coalesce(m.failure_detail, CASE WHEN m.include_stored_error THEN w.failure_detail END) AS failure_detail,
+               CASE WHEN w.failure_detail IS NULL THEN m.failure_detail
+                    WHEN m.failure_detail IS NULL AND m.include_stored_error THEN w.failure_detail
+                    ELSE queues_merge_details(w.failure_detail, m.failure_detail, true) END AS failure_detail,
                w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,

@@ -59,6 +59,7 @@ DECLARE
     v_outcomes jsonb;
     v_blocks jsonb;
     v_subject_keys uuid[];
+    v_queued_keys uuid[];
 BEGIN
     LOCK TABLE deadletters_legal_holds, deadletters_subject_rules IN SHARE MODE;
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
@@ -94,6 +95,15 @@ BEGIN
     PERFORM queues_unblock_streams(
         (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_blocks) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
+    -- A subject keeps its notes while a queued message names it.
+    v_queued_keys := ARRAY(
+        SELECT s.subject_key FROM deadletters_subjects s,
+               LATERAL jsonb_build_array(jsonb_build_object('type', s.type, 'id', s.id)) AS subject
+         WHERE s.dead_letter_id = ANY (v_purged) AND CASE
+               WHEN EXISTS (SELECT FROM deadletters_notes n WHERE n.subject_key = s.subject_key) THEN EXISTS (
+                    SELECT FROM (SELECT failure_detail FROM wh_inbox UNION ALL SELECT failure_detail FROM wh_outbox
+                                 UNION ALL SELECT failure_detail FROM wh_perspective_events) w
+                     WHERE w.failure_detail IS NOT NULL AND w.failure_detail -> 'subjects' @> subject) END);
     WITH deleted AS (DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_purged) RETURNING s.subject_key)
     SELECT array_agg(DISTINCT d.subject_key) INTO v_subject_keys FROM deleted d;
     DELETE FROM deadletters_notes n WHERE n.dead_letter_id = ANY (v_purged);
@@ -107,7 +117,7 @@ BEGIN
     -- If two transactions purge a subject's last letters, the lock makes the second see that none is left.
     PERFORM 1 FROM deadletters_notes n WHERE n.subject_key = ANY (v_subject_keys) ORDER BY n.id FOR UPDATE;
     DELETE FROM deadletters_notes n
-     WHERE n.subject_key = ANY (v_subject_keys)
+     WHERE n.subject_key = ANY (v_subject_keys) AND n.subject_key <> ALL (v_queued_keys)
        AND NOT EXISTS (SELECT FROM deadletters_subjects s WHERE s.subject_key = n.subject_key);
     PERFORM deadletters_forget_subjects(v_subject_keys);
     PERFORM deadletters_replace_samples(ARRAY(

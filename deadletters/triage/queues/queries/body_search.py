@@ -1,7 +1,8 @@
 """Search the payloads and headers of queued messages, which have no index.
 
 PostgreSQL finds the candidates in the stored bodies. A candidate counts only if its masked body matches too, so that no
-result or count confirms a masked value.
+result or count confirms a masked value. Masking takes time, which could confirm one too. So a part of a value is never
+a candidate, nor is a value under a secret name.
 """
 
 import json
@@ -19,14 +20,16 @@ from django.db.models import (
     F,
     Func,
     IntegerField,
+    JSONField,
     OuterRef,
     Q,
     QuerySet,
+    Subquery,
     TextField,
     Value,
 )
-from django.db.models.functions import Cast, Lower, Replace
-from django.db.models.lookups import Contains, GreaterThan
+from django.db.models.functions import Cast
+from django.db.models.lookups import GreaterThan, IRegex
 
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.json_text import dump_json
@@ -36,6 +39,7 @@ from deadletters.contents.payloads.identifiers import find_identifiers
 from queues.core.payloads import PLACEHOLDER_KEY
 from queues.core.sources import PERSPECTIVES
 from queues.masking.documents import Masked
+from queues.masking.text import find_secret_keys
 from queues.models import StoredEvent
 
 MAX_CANDIDATES = 200_000
@@ -52,6 +56,15 @@ class Matches(NamedTuple):
     is_timed_out: bool
 
 
+class _Search(NamedTuple):
+    """A search for `value`. `is_candidate` and `names`, those of the members that have it, read the stored body."""
+
+    value: str
+    is_candidate: Q
+    names: Func
+    is_match: Callable[[MaskedBody], bool]
+
+
 def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: int) -> Matches:
     """Return up to `limit` messages whose payload has a value, within PAGE_TIMEOUT_SECONDS.
 
@@ -62,6 +75,7 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
     texts = [term, value] if has_name else [term]
     literals = [*map(json.dumps, texts), *filter(_LITERAL.fullmatch, texts)]
     path = f"$.** ? ({' || '.join(f'@ == {literal}' for literal in literals)})"
+    names = _select_names("event_data", " || ".join(f"@.value == {literal}" for literal in literals))
     is_stored = Q(Func("event_data", Value(path), function="jsonb_path_exists", output_field=BooleanField()))
     # A placeholder stands for a payload that is stored only as bytes.
     offset = Func(
@@ -77,40 +91,53 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
         members = () if body.payload.is_hidden else _iter_values("", body.payload.value)
         return any(text == term or (has_name and (key, text) == (name, value)) for key, text in members)
 
-    return _search(source, messages, is_stored | is_in_bytes, has_value, limit, conf().page_timeout_seconds)
+    search = _Search(texts[-1], is_stored | is_in_bytes, names, has_value)
+    return _run(search, source, messages, limit, conf().page_timeout_seconds)
 
 
 def find_by_identifier(source: str, messages: QuerySet[Any], identifier: str, *, limit: int) -> Matches:
     """Return up to `limit` messages whose headers have a normalized identifier, within SECTION_TIMEOUT_SECONDS."""
-    headers = Replace(Lower(Cast("metadata", TextField())), Value("-"), Value(""), output_field=TextField())
-    is_stored = Q(Contains(headers, identifier.replace("-", "")))
+    pattern = _build_pattern(identifier)
+    is_stored = Q(IRegex(Cast("metadata", TextField()), pattern))
+    names = _select_names("metadata", f'@.value like_regex {json.dumps(pattern)} flag "i"')
 
     def has_identifier(body: MaskedBody) -> bool:
         return identifier in find_identifiers(body.metadata)
 
-    return _search(source, messages, is_stored, has_identifier, limit, conf().section_timeout_seconds)
+    search = _Search(identifier, is_stored, names, has_identifier)
+    return _run(search, source, messages, limit, conf().section_timeout_seconds)
 
 
-def _search(
-    source: str,
-    messages: QuerySet[Any],
-    is_candidate: Q,
-    is_match: Callable[[MaskedBody], bool],
-    limit: int,
-    seconds: float,
-) -> Matches:
+def _build_pattern(identifier: str) -> str:
+    """Return a PostgreSQL regular expression for an identifier as a whole word, with any hyphens and leading zeros."""
+    edge = "[^0-9a-f]" if re.fullmatch(r"[0-9a-f]{14,}", identifier) else "[^0-9a-z]"
+    return f"(^|{edge}|%[0-9a-f][0-9a-f])[0-]*{'-?'.join(map(re.escape, identifier))}({edge}|$)"
+
+
+def _select_names(column: str, condition: str) -> Func:
+    """Select the names of the members, at any depth, that satisfy a jsonpath condition on `@.value`."""
+    path = f'$.** ? (@.type() == "object").keyvalue() ? ({condition}).key'
+    return Func(column, Value(path), function="jsonb_path_query_array", output_field=JSONField())
+
+
+def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seconds: float) -> Matches:
     deadline = monotonic() + seconds
+    is_candidate = search.is_candidate
+    names: Func | Subquery = search.names
     if source == PERSPECTIVES:
-        is_candidate = Q(Exists(StoredEvent.objects.filter(is_candidate, pk=OuterRef("event_id"))))
-    keys = messages.filter(is_candidate).values_list("pk", F(get_body_column(source)))
+        event = StoredEvent.objects.filter(pk=OuterRef("event_id"))
+        is_candidate, names = Q(Exists(event.filter(is_candidate))), Subquery(event.values_list(names))
+    keys = messages.filter(is_candidate).values_list("pk", F(get_body_column(source)), Cast(names, TextField()))
     try:
         with statement_timeout(seconds):
-            candidates = list(keys[:MAX_CANDIDATES])
+            rows = list(keys[:MAX_CANDIDATES])
     except DatabaseError as error:
         if not is_timeout(error):
             raise
         return Matches([], is_timed_out=True)
 
+    masked = {names for names in {row[2] for row in rows} if _are_secret(json.loads(names or "[]"), search.value)}
+    candidates = [(pk, body_id) for pk, body_id, names in rows if names not in masked]
     ids: list[UUID] = []
     for start in range(0, len(candidates), BODIES_PER_QUERY):
         batch = candidates[start : start + BODIES_PER_QUERY]
@@ -118,12 +145,16 @@ def _search(
         for body in read_bodies(source, {body_id for _pk, body_id in batch}):
             if monotonic() >= deadline:
                 return Matches(ids, is_timed_out=True)
-            if is_match(body):
+            if search.is_match(body):
                 matching.add(body.id)
         ids += [pk for pk, body_id in batch if body_id in matching]
         if len(ids) >= limit:
             return Matches(ids[:limit], is_timed_out=False)
-    return Matches(ids, is_timed_out=len(candidates) == MAX_CANDIDATES)
+    return Matches(ids, is_timed_out=len(rows) == MAX_CANDIDATES)
+
+
+def _are_secret(names: list[str], value: str) -> bool:
+    return bool(names) and all(find_secret_keys([(name, value)]) for name in names)
 
 
 def _iter_values(name: str, value: Any) -> Iterator[tuple[str, str]]:

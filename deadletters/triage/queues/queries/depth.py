@@ -17,8 +17,8 @@ COUNT_CAP = 1_000
 STATES = ("waiting", "in_flight", "retrying", "delayed", "held", "paused", "stopped")
 STATES_BY_RANGE = {
     "due": {"waiting", "paused", "held", "in_flight", "retrying"},
-    "future": {"delayed", "held", "retrying"},
-    "stopped": {"stopped"},
+    "future": {"delayed", "paused", "held", "retrying"},
+    "stopped": {"stopped", "paused"},
 }
 
 # The CASE must agree with `messages.with_state`. The redundant `cycle > 0` lets PostgreSQL use the partial index.
@@ -66,7 +66,7 @@ WITH ranges (name, starts_at, ends_before) AS (
                 WHEN is_paused THEN 'paused'
                 ELSE 'waiting'
            END AS state,
-           count(*) AS message_count,
+           count(*) AS message_count, count(*) FILTER (WHERE is_paused AND NOT is_over_limit) AS paused,
            min(scheduled_for) FILTER (WHERE is_next AND due_range = 'due' AND is_paused IS NOT TRUE AND (
                lane IN (SELECT name FROM unavailable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
                AS oldest_due_at
@@ -89,6 +89,7 @@ class Depth:
 
     Attributes:
         counts: The number of messages in each of `STATES`.
+        paused: The number of messages that a pause covers, in any state.
         capped: The states whose count is a lower bound, because the scan reached `SCAN_LIMIT`.
         blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
         oldest_due_at: The earliest due time of the messages that wait only for a free worker of this project.
@@ -96,6 +97,7 @@ class Depth:
     """
 
     counts: Mapping[str, int]
+    paused: int
     capped: Set[str]
     blocked_streams: int
     oldest_due_at: datetime | None
@@ -140,6 +142,7 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
     due_times = [row.oldest_due_at for row in rows if row.state in ("waiting", "retrying") and row.oldest_due_at]
     return Depth(
         counts=counts,
+        paused=sum(row.paused or 0 for row in rows),
         capped=capped,
         blocked_streams=rows[0].blocked_streams,
         oldest_due_at=min(due_times, default=None),

@@ -8,6 +8,8 @@ from uuid import UUID
 
 from django.db.models import F, OuterRef, QuerySet, Subquery
 
+from deadletters.models import DeadLetter
+from deadletters.triage.letters.queries.released import ReleasedMessages, find_released_messages
 from deadletters.triage.queues.queries.messages import get_handler
 from deadletters.triage.queues.queries.pauses import LANE_FIELDS
 from queues.conf import conf
@@ -66,11 +68,13 @@ class Effects:
         hooks: The calls of each dead-letter hook, by its function, or by its type if this process lacks the function.
         released: The other messages that wait behind the selected ones, and will then run.
         blocked: Those that will wait for one of the new letters.
+        unblocked: Those that wait for a letter whose recovery is selected to run.
     """
 
     hooks: Tally
     released: Tally
     blocked: Tally
+    unblocked: ReleasedMessages | None
 
 
 def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
@@ -118,7 +122,9 @@ def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> E
         positions = [list(starts.values()), [blocks.get(stream) for stream in starts]]
         sql = render_sql(_LATER_SQL, WORK_TABLES[source])
         later = fetch_all(sql, [*streams, *positions, uuid_array(row.pk for row in rows if row.stream_id)])
+    letter_ids = [] if makes_letters else [row.dead_letter_id for row in rows if row.dead_letter_id and row.stream_id]
     return Effects(
+        unblocked=find_released_messages(DeadLetter.objects.filter(pk__in=letter_ids)) if letter_ids else None,
         hooks=_count_hooks(source, rows) if makes_letters else Tally(),
         released=_add_up([each for each in later if not each.is_blocked]),
         blocked=_add_up([each for each in later if each.is_blocked]),

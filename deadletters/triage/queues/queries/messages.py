@@ -223,6 +223,8 @@ def get_messages(source: str, ids: Sequence[UUID]) -> list[QueuedMessage]:
 def select_matching(source: str, filters: MessageFilter, now: datetime) -> QuerySet[Any]:
     """Return the rows of `with_state` that match every filter except `payload`."""
     messages = _filter_by_index(source, with_state(source, now), filters, now)
+    if filters.state == "paused":  # Also those that are retrying or delayed, because a resume lets them run too.
+        return messages.filter(pauses.is_paused(source, now))
     return messages if filters.state in _INDEXED_STATES else messages.filter(state=filters.state)
 
 
@@ -424,7 +426,7 @@ def _filter_by_state(rows: QuerySet[Any], filters: MessageFilter, now: datetime)
         return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
     if filters.state == "delayed":
         return rows.filter(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
-    return rows.filter(scheduled_for__lte=now) if filters.state in ("waiting", "paused") else rows
+    return rows.filter(scheduled_for__lte=now) if filters.state == "waiting" else rows
 
 
 def match_streams(source: str, stream_ids: Sequence[UUID]) -> Q:
