@@ -24,7 +24,7 @@ from deadletters.common.calls import read_arguments
 from deadletters.connectors import destinations
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.letters import MaskedLetter, mask_letter
-from deadletters.models import DeadLetter, Occurrence
+from deadletters.models import DeadLetter, Decision, Occurrence, RecoveryStatus
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
 from deadletters.triage.groups.queries import counts, filter_objects
 from deadletters.triage.letters import services
@@ -209,7 +209,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "is_recoverable": is_recoverable(letter),
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "recover_form": RecoverForm(letter),
-        "triage_forms": _get_triage_forms(request, letter),
+        "triage_forms": _get_triage_forms(request, letter, wait),
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
         "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
@@ -224,9 +224,16 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     return context
 
 
-def _get_triage_forms(request: HttpRequest, letter: DeadLetter) -> dict[str, TriageActionForm]:
+def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait | None) -> dict[str, TriageActionForm]:
+    actions = get_buttons(letter)
+    if (
+        letter.recovery_status == RecoveryStatus.HELD
+        and wait
+        and wait.decision in (Decision.IN_RUN, Decision.RECOVERY_PAUSED)
+    ):
+        actions.insert(0, ACTIONS["hold"])  # The run overrides the letter's hold, but not a new one.
     forms = {}
-    for action in get_buttons(letter):
+    for action in actions:
         if action.is_permitted(request.user, letter):
             form = forms[action.name] = TriageActionForm(letter, action)
             form.initial["owner"] = letter.owner or request.user.get_username()

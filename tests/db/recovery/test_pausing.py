@@ -7,15 +7,26 @@ from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, RECOVERED, RECOVERING
 from deadletters.lifecycle.transitions import RecoverResult, recover
-from deadletters.models import DeadLetter, Decision, DecisionKind, FailureGroup, RecoveryRun, RunKind, RunState
+from deadletters.models import (
+    DeadLetter,
+    Decision,
+    DecisionKind,
+    Disposition,
+    FailureGroup,
+    RecoveryRun,
+    RunKind,
+    RunState,
+)
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import builds, pausing, services, store, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.pausing import TakenBack
+from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.triage.groups import rollup
 from deadletters.triage.groups.refingerprint import update_groups
+from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services as letter_services
 from queues import Terminal, handles, send
 from queues.core.sources import INBOX, OUTBOX
@@ -129,6 +140,11 @@ def by_ended_run(shop, user):
     return letter, send_and_stop
 
 
+def by_run_of_held_letters(shop, user):
+    letter, _recover = by_hand(shop, user)
+    return letter, lambda: start_run(user, plan=Plan(canary=0, include_held=True))
+
+
 SENDERS = [by_policy, by_deploy, by_run, by_retry_now, by_hand, by_ended_run]
 
 
@@ -138,6 +154,12 @@ def queue_recovery(sender, shop, user):
     dispatch_runs(AMPLE_SECONDS)
     assert refreshed(letter).recovery_status == RECOVERING
     return letter
+
+
+def resume_and_wait(user):
+    pausing.resume(user=user)
+    for _ in range(3):
+        wait(minutes=2)
 
 
 def assert_waits_for_resume(shop, user, letter):
@@ -240,6 +262,31 @@ def test_letter_that_is_set_aside_during_the_pause_is_not_sent(shop, operator, s
 
     assert shop.calls == 0
     assert refreshed(letter).recovery_status == status
+
+
+@pytest.mark.parametrize("sender", [by_hand, by_run_of_held_letters])
+def test_hold_stops_a_letter_that_was_held_before_its_recovery(shop, operator, sender):
+    letter = queue_recovery(sender, shop, operator)
+    pausing.pause(user=operator)
+
+    assert letter_services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+
+    assert get_decision(letter).decision == Decision.HELD
+    resume_and_wait(operator)
+    assert shop.calls == 0
+
+
+@pytest.mark.parametrize("sender", [by_hand, by_run_of_held_letters])
+def test_group_hold_stops_a_letter_that_was_held_before_its_recovery(shop, operator, sender):
+    letter = queue_recovery(sender, shop, operator)
+    pausing.pause(user=operator)
+
+    hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
+    change_group(group_id=FailureGroup.objects.get().pk, user=operator, changes=hold)
+
+    assert get_decision(letter).decision == Decision.HELD
+    resume_and_wait(operator)
+    assert shop.calls == 0
 
 
 def test_letters_at_a_closed_gate_keep_their_day(shop, operator):

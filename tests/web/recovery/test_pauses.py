@@ -11,6 +11,7 @@ from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.models import OperatorAction, RunState, SourceLimit
 from deadletters.models.sources import TaskCount
 from deadletters.recovery import pausing
+from deadletters.triage.letters import services as letter_services
 from deadletters.triage.queues.queries import pauses as pause_queries
 from queues import handles, send
 from queues.core.sources import BROKER, INBOX, OUTBOX
@@ -42,6 +43,20 @@ def get_actions():
 
 def run_json(*arguments):
     return shell.parse_json_lines(shell.run(*arguments, "--json"))
+
+
+def test_held_letter_offers_hold_while_it_waits_for_the_resume(page, operator):
+    letter = create_letter()
+    letter_services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+    letter_services.recover(dead_letter_id=letter.pk, user=operator)
+    pausing.pause(user=operator)
+    url, hold = letter.get_absolute_url(), "form:has([name=action][value=hold])"
+    response = page.get(url)
+    (form,) = select(response, hold)
+
+    page.post(form["action"], get_form_data(response, hold))
+
+    assert not select(page.get(url), hold)
 
 
 @pytest.mark.parametrize("url", ["/", "/runs/"])

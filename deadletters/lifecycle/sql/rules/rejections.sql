@@ -32,10 +32,15 @@ CREATE FUNCTION deadletters_get_manual_rejection(
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
            -- The conditions on the group save the call for most letters.
-           WHEN (SELECT (SELECT r.holding_group FROM deadletters_get_restriction(p_letter, p_now) r)
+           WHEN (SELECT (SELECT r.holding_group IS NOT NULL
+                                -- A letter that has its own hold has no holding_group.
+                                OR r.own_disposition = {{Disposition.HOLD_INDEFINITELY}} AND (
+                                   SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
+                                    WHERE l.dead_letter_id = p_letter) IS NOT FALSE
+                           FROM deadletters_get_restriction(p_letter, p_now) r)
                    FROM deadletters_failure_groups g
                   WHERE g.group_id = p_group AND g.held_at IS NOT NULL
-                    AND (g.held_at > p_confirmed_at OR NOT p_include_held)) IS NOT NULL THEN 'held'
+                    AND (g.held_at > p_confirmed_at OR NOT p_include_held)) THEN 'held'
            WHEN p_has_changed THEN 'changed'
            WHEN p_may_have_warnings AND p_confirmed_at IS NOT NULL
                THEN nullif(deadletters_get_warning_restriction(p_letter, p_now), 'has_warnings')

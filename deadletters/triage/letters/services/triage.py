@@ -320,6 +320,8 @@ def save_values(
         updates = {name: changes[ids[0]].after[name] for name in columns}
         _update_letters(ids, updates, values, is_reopened=is_reopened)
     apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
+    if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        changes |= _renew_holds([letter.pk for letter in letters if letter.pk not in changes])
     if cancels_recovery(values):
         changes |= _cancel_recoveries(letters, changes)
         if any(change.cancellation for change in changes.values()):
@@ -343,6 +345,16 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
     DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
     if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
         transitions.unblock_streams(ids)
+
+
+def _renew_holds(ids: list[UUID]) -> dict[UUID, ChangeSet]:
+    """Give a new version to those of the held letters that a run is going to send, so that the run skips them."""
+    if not ids:
+        return {}
+    sql = "SELECT id FROM unnest(%s::uuid[]) AS id, deadletters_get_waiting_run(id, clock_timestamp())"
+    waiting_ids = [letter_id for (letter_id,) in fetch_all(sql, [ids])]
+    DeadLetter.objects.filter(pk__in=waiting_ids).update(row_version=F("row_version") + 1)
+    return dict.fromkeys(waiting_ids, ChangeSet(after={"operator_disposition": Disposition.HOLD_INDEFINITELY}))
 
 
 def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, ChangeSet]) -> dict[UUID, ChangeSet]:
