@@ -1,7 +1,7 @@
 """Pause and resume all recovery. `lifecycle/pauses.py` describes the rows.
 
-A pause takes back the recoveries that are still queued. Each then waits as an item of a run, so resuming only has to
-end the pause.
+A pause takes back the recoveries that are still queued. Each then waits for its run or its policy, so resuming only has
+to end the pause.
 """
 
 from collections import defaultdict
@@ -179,10 +179,10 @@ def _take_back(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
         batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
         rows += fetch_all("SELECT * FROM deadletters_take_back_paused(%s::uuid[])", [batch])
-    waiting = sum(row.is_in_run for row in rows)
+    waiting = sum(row.is_waiting for row in rows)
     without_run = defaultdict(list)
     for row in rows:
-        if not row.is_in_run and not row.has_call_choice:  # Such a letter has got back the hold of its refusal.
+        if row.needs_run:
             without_run[row.actor, row.source, row.is_due].append(row.dead_letter_id)
     for (actor, _source, is_due), ids in without_run.items():
         for start in range(0, len(ids), MAX_SELECTED):

@@ -26,6 +26,7 @@ from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, LetterF
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, PerspectiveEvent
 from queues.sql import CONSTANTS as QUEUE_CONSTANTS
 from queues.sql import WORK_TABLES, name_constants, render_files
@@ -98,6 +99,7 @@ CONSTANTS = {
     "fact_columns": ", ".join(map(_define_column, LetterFacts._fields)),
     "default_outage_minutes": str(DEFAULT_OUTAGE_MINUTES),
     "erased": ERASED,
+    "stopped_until": _render_values([STOPPED_UNTIL]),
     "alert_type": _render_values([ALERT_MESSAGE_TYPE]),
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,

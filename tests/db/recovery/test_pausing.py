@@ -1,9 +1,12 @@
 """Pausing all recovery sends nothing, takes back what is queued, and costs no letter its limit or its day."""
 
+from datetime import timedelta
+
 import pytest
 
 from deadletters.base.filters.selection import Letters
 from deadletters.contents.payloads.patches import Patch
+from deadletters.lifecycle.policies.apply import cancel_unwanted_recoveries
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, RECOVERED, RECOVERING
 from deadletters.lifecycle.transitions import RecoverResult, recover
@@ -13,6 +16,7 @@ from deadletters.models import (
     DecisionKind,
     Disposition,
     FailureGroup,
+    RecoveryPolicy,
     RecoveryRun,
     RunKind,
     RunState,
@@ -28,7 +32,8 @@ from deadletters.triage.groups import rollup
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters import services as letter_services
-from queues import Terminal, handles, send
+from deadletters.triage.queues import services as queue_services
+from queues import Delay, Terminal, handles, send
 from queues.core.sources import INBOX, OUTBOX
 from queues.db import fetch_all
 from queues.models import InboxMessage, OutboxMessage
@@ -287,6 +292,47 @@ def test_group_hold_stops_a_letter_that_was_held_before_its_recovery(shop, opera
     assert get_decision(letter).decision == Decision.HELD
     resume_and_wait(operator)
     assert shop.calls == 0
+
+
+@pytest.mark.parametrize("sender", [by_policy, by_deploy, by_run, by_hand])
+def test_stopped_recovery_is_left_to_a_person(shop, operator, sender):
+    letter = queue_recovery(sender, shop, operator)
+    queue_services.stop(source=INBOX, message_id=InboxMessage.objects.get().pk, user=operator)
+
+    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=1)
+
+    resume_and_wait(operator)
+    assert shop.calls == 0
+    assert refreshed(letter).recovery_status == HELD
+
+
+@pytest.mark.parametrize("sender", [by_policy, by_hand])
+def test_delayed_recovery_is_left_to_a_person(shop, operator, sender):
+    letter = queue_recovery(sender, shop, operator)
+    shop.error = Delay(timedelta(hours=6))
+    drain()
+    shop.error = None
+
+    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=1)
+
+    resume_and_wait(operator)
+    assert shop.handled == []
+    assert refreshed(letter).recovery_status == HELD
+
+
+@pytest.mark.parametrize(("sender", "need_person"), [(by_deploy, 1), (by_policy, 0)])
+def test_automatic_recovery_of_a_stopped_run_returns_to_its_policy(shop, operator, sender, need_person):
+    queue_recovery(sender, shop, operator)
+    store.set_stop_reason(RecoveryRun.objects.get().pk, StopReason.TOO_MANY_FAILURES, failed=10, completed=10)
+    dispatch_runs(AMPLE_SECONDS)
+
+    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=need_person)
+
+    assert not RecoveryRun.objects.filter(kind=RunKind.MANUAL).exists()
+    RecoveryPolicy.objects.update(retries_after_deploy=False)
+    cancel_unwanted_recoveries()
+    resume_and_wait(operator)
+    assert shop.calls == 1 - need_person
 
 
 def test_letters_at_a_closed_gate_keep_their_day(shop, operator):

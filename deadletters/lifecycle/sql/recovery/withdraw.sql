@@ -154,13 +154,15 @@ END $$;
 -- Withdraws those of the letters' recoveries that are paused and still queued, at no cost to their limits. Returns a row
 -- for each.
 --
--- is_in_run: its item waits again. It is false if no run sent the letter, if the run is ending, and after "Retry now",
---     which the send has used up.
--- actor, is_due, has_call_choice: who sent it, whether that ended any wait for its ETA, and whether they chose how its
---     arguments are bound.
+-- A run cannot repeat an operator's Stop or a handler's Delay, so the letter of such a message is held for a person.
+--
+-- is_waiting: its run or its policy sends it after the pause.
+-- needs_run: a person sent it, and no run has it now. Either none sent it, or the run is ending, or the send has used up a
+--     "Retry now". It is false if the person chose how the arguments are bound, because a new run would not repeat that choice.
+-- actor, is_due: who sent it, and whether that ended any wait for its ETA.
 -- Locks: letters, skipping locked ones, then as deadletters_withdraw_unsent.
 CREATE FUNCTION deadletters_take_back_paused(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
-RETURNS TABLE (dead_letter_id uuid, source text, is_in_run boolean, actor text, is_due boolean, has_call_choice boolean)
+RETURNS TABLE (dead_letter_id uuid, source text, is_waiting boolean, needs_run boolean, actor text, is_due boolean)
 LANGUAGE plpgsql{{by_key}} AS $$
 #variable_conflict use_column
 DECLARE
@@ -175,24 +177,41 @@ BEGIN
         RETURN;
     END IF;
     SELECT jsonb_agg(s) INTO v_sends FROM (
-        SELECT l.dead_letter_id, l.source_table AS source, i.item_id, (t.due_at <= p_now) IS TRUE AS is_due,
+        SELECT l.dead_letter_id, l.source_table AS source, (t.due_at <= p_now) IS TRUE AS is_due, m.is_postponed,
+               CASE WHEN i.can_wait AND NOT m.is_postponed THEN i.item_id END AS item_id,
+               (o.is_recovery_counted OR i.kind = 'build_retry') IS TRUE AS is_automatic,
                (t.by_name OR t.by_position) IS TRUE AS has_call_choice,
                coalesce(deadletters_recovered_by(l.dead_letter_id) ->> 'user', '') AS actor
           FROM wh_dead_letters l
+         CROSS JOIN LATERAL (
+               SELECT (m.scheduled_for >= {{stopped_until}} OR m.scheduled_for > p_now AND m.attempts > 0 AND m.error IS NULL)
+                      IS TRUE AS is_postponed
+                 FROM deadletters_queued_message(l.dead_letter_id) m LIMIT 1) m
           LEFT JOIN LATERAL deadletters_get_latest_token(l.dead_letter_id) t ON true
           LEFT JOIN LATERAL (
-               SELECT i.item_id FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
-                WHERE i.item_id = l.current_item_id AND (i.state IN ('sent', 'timed_out')) IS TRUE
-                  AND r.finished_at IS NULL AND r.stop_reason = '' AND (r.kind <> 'schedule' OR r.has_gate) LIMIT 1) i ON true
+               SELECT o.is_recovery_counted FROM deadletters_occurrences o
+                WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count LIMIT 1) o ON true
+          LEFT JOIN LATERAL (
+               SELECT i.item_id, r.kind, i.state IN ('sent', 'timed_out') AND r.finished_at IS NULL AND r.stop_reason = ''
+                                         AND (r.kind <> 'schedule' OR r.has_gate) AS can_wait
+                 FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+                WHERE i.item_id = l.current_item_id LIMIT 1) i ON true
          WHERE l.dead_letter_id = ANY (v_letters)) s;
 
     v_letters := deadletters_withdraw_unsent(v_letters, p_now, 'withdrawn', p_refunds_all => true);
     PERFORM deadletters_reset_items(ARRAY(
         SELECT s.item_id FROM jsonb_to_recordset(v_sends) AS s(dead_letter_id uuid, item_id uuid)
          WHERE s.dead_letter_id = ANY (v_letters)));
+    PERFORM deadletters_apply_event(ARRAY(
+        SELECT s.dead_letter_id FROM jsonb_to_recordset(v_sends) AS s(dead_letter_id uuid, is_postponed boolean)
+         WHERE s.dead_letter_id = ANY (v_letters) AND s.is_postponed), 'hold', p_now, 'inspect');
     RETURN QUERY
-    SELECT s.dead_letter_id, s.source, s.item_id IS NOT NULL, s.actor, s.is_due, s.has_call_choice
-      FROM jsonb_to_recordset(v_sends)
-           AS s(dead_letter_id uuid, source text, item_id uuid, actor text, is_due boolean, has_call_choice boolean)
+    SELECT s.dead_letter_id, s.source,
+           s.item_id IS NOT NULL OR s.is_automatic AND EXISTS (
+               SELECT FROM deadletters_decide(ARRAY[s.dead_letter_id], p_now) d WHERE d.decision = 'recovery_paused'),
+           s.item_id IS NULL AND NOT (s.is_automatic OR s.is_postponed OR s.has_call_choice), s.actor, s.is_due
+      FROM jsonb_to_recordset(v_sends) AS s(
+           dead_letter_id uuid, source text, item_id uuid, actor text, is_due boolean, is_automatic boolean, is_postponed boolean,
+           has_call_choice boolean)
      WHERE s.dead_letter_id = ANY (v_letters);
 END $$;
