@@ -97,6 +97,17 @@ call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
      WHERE l.recovery_status = {RecoveryStatus.RECOVERING}), NULL)))
 """  # noqa: S608 - built from constants
 
+# A pause can leave the letters of a stream in several runs, which then resume in any order.
+_IS_BEHIND_OTHER_RUN_SQL = """
+deadletters_recovery_items.stream_id IS NOT NULL AND EXISTS (
+    SELECT FROM wh_dead_letters l
+     CROSS JOIN LATERAL deadletters_blocking_letter(l) AS blocker(id)
+     CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = blocker.id OFFSET 0) i
+     CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_runs WHERE run_id = i.run_id LIMIT 1) r
+     WHERE l.dead_letter_id = deadletters_recovery_items.dead_letter_id AND i.state = 'waiting' AND i.run_id <> %s
+       AND r.kind = 'manual' AND r.state IN ('ready', 'running') AND r.starts_at <= clock_timestamp() OFFSET 0)
+"""
+
 
 def update_run(run_id: UUID, **fields: Any) -> None:
     """Update a run and increment its `row_version`."""
@@ -137,11 +148,14 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
     """Return the waiting items that are not paused, and whose call is not in flight in any run.
 
-    With a patch, nor may their stream be in flight.
+    With a patch, nor may their stream be in flight. An item also waits while another run is about to send the letter
+    that blocks its stream.
     """
     items = run.items.filter(state=ItemState.WAITING)
     if paused := get_paused_sources():
         items = items.exclude(Exists(DeadLetter.objects.filter(paused.as_filter(), pk=OuterRef("dead_letter_id"))))
+    if run.kind == RunKind.MANUAL:
+        items = items.exclude(RawSQL(_IS_BEHIND_OTHER_RUN_SQL, [run.pk], BooleanField()))  # noqa: S611 - a constant
     if plan.is_in_canary(run) and not plan.ignore_eta:
         due_items = items.exclude(delayed_until__gt=Now())
         if due_items.exists():  # They would have to wait for a canary that is not due.

@@ -1,6 +1,7 @@
 """Pausing all recovery sends nothing, takes back what is queued, and costs no letter its limit or its day."""
 
 from datetime import timedelta
+from uuid import UUID
 
 import pytest
 
@@ -333,6 +334,29 @@ def test_automatic_recovery_of_a_stopped_run_returns_to_its_policy(shop, operato
     cancel_unwanted_recoveries()
     resume_and_wait(operator)
     assert shop.calls == 1 - need_person
+
+
+def test_stream_that_two_runs_recover_resumes_in_order(handlers, operator):
+    handled, stream = [], UUID(int=5)
+    handles("test.S", after_death="hold")(lambda message: handled.append(message.payload))
+    for number in range(3):
+        send("test.S", number, stream=stream)
+    first, second = (
+        queue_services.dead_letter(source=INBOX, message_id=message.pk, user=operator, reason="bad deploy")
+        for message in InboxMessage.objects.order_by("position")[:2]
+    )
+    letter_services.recover(dead_letter_id=first, user=operator)
+    start_run(operator, Letters(ids=[second]), Plan(canary=0, include_held=True))
+    dispatch_runs(AMPLE_SECONDS)
+
+    pausing.pause(user=operator)
+    pausing.resume(user=operator)
+    dispatch_runs(AMPLE_SECONDS)
+    drain()
+    for _ in range(2):
+        wait(minutes=2)
+
+    assert handled == [0, 1, 2]
 
 
 def test_letters_at_a_closed_gate_keep_their_day(shop, operator):
