@@ -359,6 +359,16 @@ def test_stream_that_two_runs_recover_resumes_in_order(handlers, operator):
     assert handled == [0, 1, 2]
 
 
+@pytest.mark.parametrize("sender", SENDERS)
+def test_assigning_an_owner_keeps_the_recovery(shop, operator, sender):
+    letter = queue_recovery(sender, shop, operator)
+    pausing.pause(user=operator)
+
+    letter_services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": operator.username})
+
+    assert_waits_for_resume(shop, operator, letter)
+
+
 def test_letters_at_a_closed_gate_keep_their_day(shop, operator):
     letters = shop.fail(ConnectionRefusedError(), 3)
     shop.error = ConnectionRefusedError()

@@ -28,7 +28,7 @@ from deadletters.lifecycle.policies.apply import cancel_unwanted_recoveries
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, Event, get_statuses
 from deadletters.lifecycle.transitions import RecoverResult
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, ItemState, RecoveryItem, RecoveryStatus
 from deadletters.triage.letters.actions import (
     ACTIONS,
     TRIAGE_ACTIONS,
@@ -342,6 +342,9 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
     if is_reopened:
         _copy_group_holds(ids)
         mark_done_before(ids)
+    if updates.keys() == {"owner"}:  # Runs skip a letter that has changed, but its owner does not affect a recovery.
+        items = RecoveryItem.objects.filter(dead_letter_id__in=ids, state=ItemState.WAITING)
+        items.update(row_version=F("row_version") + 1)
     DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
     if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
         transitions.unblock_streams(ids)
