@@ -128,7 +128,8 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
         return False
     if run.is_automatic and not _may_automate(run):
         return False
-    # Other runs still act on their outcomes, and send the letters of other sources. A gate would close.
+    # A policy's run takes no step during a pause, because it would close its gate when it cannot send.
+    # Other runs still act on their outcomes, and send the letters of sources that are not paused.
     if run.has_gate and get_paused_sources().covers(run.sources):
         return False
     if run.waiting_since:

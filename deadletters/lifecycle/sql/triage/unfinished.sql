@@ -97,21 +97,21 @@ BEGIN
         SELECT * FROM in_runs
     ), sources AS MATERIALIZED (
         SELECT s.source_table, (SELECT CASE WHEN p.is_paused THEN 'set_aside' ELSE 'automatic' END
-                                  FROM deadletters_get_recovery_pause(s.source_table) p) AS sending_kind
+                                  FROM deadletters_get_recovery_pause(s.source_table) p) AS kind_if_scheduled
           FROM (SELECT DISTINCT source_table FROM counters) s
     ), by_source AS (
         SELECT g.group_id, g.last_seen_at, c.source_table,
                coalesce(c.run_id, CASE WHEN c.is_scheduled THEN gate.run_id END) AS run_id,
                deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[c.source_table], p_now) AS is_muted,
                CASE WHEN c.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'automatic'
-                    WHEN c.run_kind = 'automatic' THEN s.sending_kind
+                    WHEN c.run_kind = 'automatic' THEN s.kind_if_scheduled
                     WHEN c.run_kind IS NOT NULL THEN c.run_kind
                     WHEN c.operator_disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'set_aside'
                     WHEN g.has_new_hold AND (c.source_table = ANY (g.held_sources)) IS NOT FALSE THEN 'set_aside'
                     WHEN c.recovery_status = {{RecoveryStatus.HELD}} OR NOT c.is_scheduled THEN 'needs_person'
-                    WHEN c.operator_disposition = {{Disposition.RETRY_NOW}} THEN s.sending_kind
+                    WHEN c.operator_disposition = {{Disposition.RETRY_NOW}} THEN s.kind_if_scheduled
                     WHEN gate.kind <> 'automatic' THEN gate.kind
-                    WHEN p_is_enabled THEN s.sending_kind
+                    WHEN p_is_enabled THEN s.kind_if_scheduled
                     ELSE 'needs_person' END AS kind,
                sum(c.n) AS letters, sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}) AS open_letters
           FROM counters c JOIN groups g USING (fingerprint, version) JOIN sources s ON s.source_table = c.source_table
