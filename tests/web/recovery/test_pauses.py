@@ -50,7 +50,7 @@ def test_held_letter_offers_hold_while_it_waits_for_the_resume(page, operator):
     letter_services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
     letter_services.recover(dead_letter_id=letter.pk, user=operator)
     pausing.pause(user=operator)
-    url, hold = letter.get_absolute_url(), "form:has([name=action][value=hold])"
+    url, hold = letter.get_absolute_url(), "form:has([name=decision][value=hold])"
     response = page.get(url)
     (form,) = select(response, hold)
 
