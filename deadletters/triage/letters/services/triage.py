@@ -344,7 +344,8 @@ def _update_letters(ids: list[UUID], updates: dict[str, Any], values: Mapping[st
         mark_done_before(ids)
     if updates.keys() == {"owner"}:  # Runs skip a letter that has changed, but its owner does not affect a recovery.
         items = RecoveryItem.objects.filter(dead_letter_id__in=ids, state=ItemState.WAITING)
-        items.update(row_version=F("row_version") + 1)
+        unlocked = items.select_for_update(skip_locked=True)  # A run can hold an item while it waits for the letter.
+        RecoveryItem.objects.filter(pk__in=unlocked.values("pk")).update(row_version=F("row_version") + 1)
     DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
     if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
         transitions.unblock_streams(ids)
