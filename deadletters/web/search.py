@@ -32,8 +32,6 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
 MAX_ROWS = 10
-_SUBJECT = re.compile(r"(?:[^\W\d]+[ :] ?)?#?([^\s:]*\d[^\s:]*)")
-"""Text such as "order 1042" or "#1042", of which a payload has only the ID."""
 
 
 @require_permission(permissions.VIEW)
@@ -72,9 +70,14 @@ def search(request: HttpRequest) -> HttpResponse:
             return redirect(url)
     subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
     context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
-    subject = _SUBJECT.fullmatch(text[:MAX_TEXT])
-    context |= {"all_letters_url": get_list_url(filters), "queued": queued}
-    return render(request, "deadletters/search.html", context | {"value": subject[1] if subject else text[:MAX_TEXT]})
+    context |= {"all_letters_url": get_list_url(filters), "queued": queued, "value": _get_value(text[:MAX_TEXT])}
+    return render(request, "deadletters/search.html", context)
+
+
+def _get_value(text: str) -> str:
+    """Return what a payload would have: the ID in a text such as "order 1042" or "#1042", or else the whole text."""
+    subject = re.fullmatch(r"(?:[^\W\d]+[ :] ?)?#?([^\s:]*\d[^\s:]*)", text)
+    return subject[1] if subject else text
 
 
 def _choose_only_result(

@@ -120,17 +120,21 @@ def _select_names(column: str, condition: str) -> Func:
     return Func(column, Value(path), function="jsonb_path_query_array", output_field=JSONField())
 
 
-def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seconds: float) -> Matches:
-    deadline = monotonic() + seconds
+def _select_candidates(search: _Search, source: str, messages: QuerySet[Any]) -> QuerySet[Any, Any]:
+    """Select the ID of each candidate, that of its body, and its `names` as JSON text."""
     is_candidate = search.is_candidate
     names: Func | Subquery = search.names
     if source == PERSPECTIVES:
         event = StoredEvent.objects.filter(pk=OuterRef("event_id"))
         is_candidate, names = Q(Exists(event.filter(is_candidate))), Subquery(event.values_list(names))
-    keys = messages.filter(is_candidate).values_list("pk", F(get_body_column(source)), Cast(names, TextField()))
+    return messages.filter(is_candidate).values_list("pk", F(get_body_column(source)), Cast(names, TextField()))
+
+
+def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seconds: float) -> Matches:
+    deadline = monotonic() + seconds
     try:
         with statement_timeout(seconds):
-            rows = list(keys[:MAX_CANDIDATES])
+            rows = list(_select_candidates(search, source, messages)[:MAX_CANDIDATES])
     except DatabaseError as error:
         if not is_timeout(error):
             raise
