@@ -1,6 +1,7 @@
 """The Kafka connector and transport on librdkafka's mock cluster. `test_kafka_broker.py` needs a real broker."""
 
 import json
+import time
 from io import BytesIO
 from uuid import uuid4
 
@@ -354,7 +355,9 @@ def test_reading_a_topic_again_repeats_no_letter_although_its_consumers_have_cha
 
 def test_reading_a_partition_again_does_not_bring_back_an_erased_subject(source, settings, admin_user):
     settings.DEADLETTERS = {**settings.DEADLETTERS, "SUBJECT_RULES": [{"subject": "order", "id": "properties.key"}]}
-    source.write(b"{}", b"erased", [("__connect.errors.topic", source.topic)], partition=0)
+    # A time without a fraction counts as the end of its second, which could be after the erasure.
+    written_at = int(time.time()) * 1000 - 1
+    source.write(b"{}", b"erased", [("__connect.errors.topic", source.topic)], partition=0, timestamp=written_at)
     import_from_source()
     erase_subject(user=admin_user, subject_type="order", subject_id="erased", reason="request")
     source.fail(b"{}", b"kept", partition=0)
