@@ -49,6 +49,7 @@ BATCH_ROWS = 2_000
 BATCH_BYTES = 20_000_000
 """A batch ends with the message that takes its payloads to this size."""
 TOKEN_LIFETIME = timedelta(days=1)
+_SALT = "deadletters.selection"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,29 +79,23 @@ class Selection:
     def done(self) -> int:
         return self.changed + self.running + self.gone
 
-    def sign(self, user: Any) -> str:
-        """Return a token that only this user can apply."""
+    def sign(self) -> str:
+        """Return a token. It grants nothing, because `apply` checks the permission."""
         gaps = {
             queue: [second - first for first, second in pairwise([0, *each])] for queue, each in self.positions.items()
         }
-        return signing.dumps(
-            asdict(replace(self, positions={})) | {"positions": gaps}, salt=_get_salt(user), compress=True
-        )
+        return signing.dumps(asdict(replace(self, positions={})) | {"positions": gaps}, salt=_SALT, compress=True)
 
     @classmethod
-    def unsign(cls, token: str, user: Any) -> Self:
-        """Read a token. Raises ValidationError if it is invalid, too old or another user's."""
+    def unsign(cls, token: str) -> Self:
+        """Read a token. Raises ValidationError if it is invalid or too old."""
         try:
-            values = signing.loads(token, salt=_get_salt(user), max_age=TOKEN_LIFETIME)
+            values = signing.loads(token, salt=_SALT, max_age=TOKEN_LIFETIME)
         except signing.BadSignature as error:
             raise ValidationError(_("The selection has expired. Select the messages again."), code="expired") from error
         return cls(
             **values | {"positions": {queue: list(accumulate(gaps)) for queue, gaps in values["positions"].items()}}
         )
-
-
-def _get_salt(user: Any) -> str:
-    return f"deadletters.selection.{user.pk}"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -45,7 +45,7 @@ def confirm(request: HttpRequest, source: str) -> HttpResponse:
     selection, effects = preview.selection, preview.effects
     context = {
         **_get_context(selection),
-        "form": FORMS[selection.action](initial={"selection": selection.sign(request.user)}),
+        "form": FORMS[selection.action](initial={"selection": selection.sign()}),
         "preview": preview,
         "selected": get_messages(selection.source, preview.messages.ids),
         "released": get_messages(selection.source, effects.released.ids),
@@ -59,7 +59,7 @@ def confirm(request: HttpRequest, source: str) -> HttpResponse:
 def apply(request: HttpRequest) -> HttpResponse:
     """Act on one batch. While messages remain, show the progress, with a form that htmx submits at once."""
     try:
-        selection = bulk.Selection.unsign(request.POST.get("selection", ""), request.user)
+        selection = bulk.Selection.unsign(request.POST.get("selection", ""))
     except ValidationError as error:
         return invalid_request(request, error_message(error))
     form = FORMS[selection.action](request.POST)
@@ -70,7 +70,7 @@ def apply(request: HttpRequest) -> HttpResponse:
     reason = form.cleaned_data["reason"]
     selection = bulk.apply(selection, user=request.user, reason=reason)
     if selection.positions:
-        context = _get_context(selection) | {"token": selection.sign(request.user), "reason": reason}
+        context = _get_context(selection) | {"token": selection.sign(), "reason": reason}
         template = "_bulk_progress.html" if wants_fragment(request) else "bulk_progress.html"
         return render(request, f"deadletters/queues/{template}", context)
     level = messages.WARNING if selection.running else messages.SUCCESS
