@@ -185,6 +185,7 @@ _FIELD_LABELS = {
     "retries_after_deploy": gettext_lazy("retry after a deploy"),
     "first_delay_seconds": gettext_lazy("first delay (seconds)"),
     "sources": gettext_lazy("sources"),
+    "messages": gettext_lazy("messages"),
     "too_late": gettext_lazy("too late"),
     "need_person": gettext_lazy("left to a person"),
     "above": gettext_lazy("above"),
@@ -300,6 +301,8 @@ def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str
     values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
     for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])
+    if code == "bulk_messages":
+        values["action"] = get_action_label(str(recorded.get("action")))
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
     if values["sources"] == "*":

@@ -62,7 +62,7 @@ def message_bulk_request(page, _letter):
     confirmation = page.post(
         get_url("message_bulk_confirm"), {"action": "dead_letter", "scope": "selected", "message": message_id()}
     )
-    return get_url("message_bulk_apply"), get_form_data(confirmation, "#bulk-confirm") | {"reason": "wrong mail"}
+    return get_url("message_bulk_apply"), get_form_data(confirmation, "#bulk-confirm") | {"reason": "endless loop"}
 
 
 def restore_request(_page, _letter):

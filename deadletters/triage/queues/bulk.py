@@ -19,6 +19,7 @@ from django.core import signing
 from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import Exists, F, OuterRef, Q, QuerySet
+from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -57,7 +58,7 @@ class Selection:
     """An action on a fixed set of messages, and how far it has got.
 
     Attributes:
-        description: The selection as it was shown to the user, masked.
+        description: The selection, masked and in English, for the audit log.
         selected_at: The database time of the selection, in ISO format.
         positions: The messages that remain, last first, by the name of their queue.
         changed, running, gone: How many messages the action has changed, and how many it has skipped for each reason.
@@ -103,6 +104,7 @@ class Preview:
     """What a confirmation shows.
 
     Attributes:
+        description: The selection, masked and translated.
         messages: The selected messages by type, destination or perspective.
         has_more: More than `MAX_MESSAGES` match. Those that were sent last are selected.
         left_out: The number of matching messages that the user's permission does not cover.
@@ -110,6 +112,7 @@ class Preview:
     """
 
     selection: Selection
+    description: str
     messages: Tally
     effects: Effects
     has_more: bool
@@ -140,11 +143,12 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     positions = defaultdict(list)
     for row in rows:
         positions[get_queue(source, row).name].append(row.position)
-    description = scope.describe() if isinstance(scope, MessageFilter) else _("Selected messages")
+    with translation.override(None):
+        description = _describe(scope)
     selection = Selection(
         source=source,
         action=action,
-        description=mask_text(make_storable(description)),
+        description=description,
         selected_at=now.isoformat(),
         total=len(rows),
         positions=dict(positions),
@@ -152,6 +156,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     unpaused = pauses.exclude_paused(source, covered, now)
     return Preview(
         selection=selection,
+        description=_describe(scope),
         messages=Tally(Counter(row.lane or "" for row in rows), [row.pk for row in rows[-MAX_LISTED:]]),
         effects=get_effects(source, rows, makes_letters=action == DEAD_LETTER),
         has_more=len(matching) > MAX_MESSAGES,
@@ -159,6 +164,10 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         paused=sum(row.lane not in unpaused for row in rows),
         stopped=sum(row.scheduled_for >= STOPPED_UNTIL for row in rows),
     )
+
+
+def _describe(scope: MessageFilter | Collection[UUID]) -> str:
+    return mask_text(make_storable(scope.describe())) if isinstance(scope, MessageFilter) else _("Selected messages")
 
 
 def _select(source: str, scope: MessageFilter | Collection[UUID], now: datetime) -> QuerySet[Any]:

@@ -31,7 +31,7 @@ def root(signed_in):
     return signed_in(create_user("root", is_superuser=True))
 
 
-ENTRY_COUNTS = {"bulk_apply": 2, "subject_erase": 3}
+ENTRY_COUNTS = {"bulk_apply": 2, "message_bulk_apply": 2, "subject_erase": 3}
 """A bulk action writes a summary entry in addition to one per letter."""
 
 

@@ -50,7 +50,8 @@ def test_every_endpoint_refuses_an_unreadable_body(settings, admin_client, envir
     pages.append(admin_url(DeadLetter, "change", urls.letter().pk))
     requests = [(admin_client, "POST", url, "a=1", "application/x-www-form-urlencoded") for url in pages]
     for name, methods in API_RULES.items():
-        args = [] if name in ("run_list", "subject_notes", "subject_erasure", "receipts") else [urls.letter().pk]
+        has_id = name not in ("run_list", "receipts") and not name.startswith(("subject_", "recovery_", "queue_"))
+        args = [urls.letter().pk] if has_id else []
         for method in methods.keys() - {"GET"}:
             requests.append(
                 (api.client, method, reverse(f"deadletters_api:{name}", args=args), "{}", "application/json")

@@ -70,7 +70,7 @@ LANGUAGE_NEUTRAL = (
 )
 """Names and ids, and the sizes and form errors that Django's own catalogues translate."""
 
-EXTERNAL_TEXT = ("wh_inbox", "selected letter", "Expecting value")
+EXTERNAL_TEXT = ("wh_inbox", "selected letter", "Selected messages", "Expecting value")
 """A table name and a selection as stored in the audit log, and the error text of Python's JSON parser."""
 
 IGNORED = re.compile(rf"\b(?:{'|'.join([*DATA, *LANGUAGE_NEUTRAL, *EXTERNAL_TEXT])})\b")
