@@ -111,6 +111,8 @@ def test_unblocked_stream_continues(open_page, handled):
     sign_in(page, "olga", "/queues/streams/")
 
     page.get_by_role("button", name="Unblock").click()
+    expect(page.locator("[data-released]")).to_contain_text("shop.Pack (1)")
+    page.get_by_role("button", name="Unblock").click()
     expect(page.get_by_role("heading", name="No blocked streams")).to_be_visible()
 
     drain()
