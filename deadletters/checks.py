@@ -128,7 +128,7 @@ def check_pages(**_: Any) -> list[CheckMessage]:
 def check_static_files(**_: Any) -> list[CheckMessage]:
     """Check that `collectstatic` has run since the dashboard was installed."""
     with suppress(ImproperlyConfigured):  # STATIC_ROOT is not set.
-        if staticfiles_storage.exists("deadletters/js/app.js"):
+        if staticfiles_storage.exists("deadletters/js/strings.js"):
             return []
     message = "The dashboard's static files have not been collected, so its pages have no styles or scripts."
     return [checks.Warning(message, hint="Run `manage.py collectstatic`.", id="deadletters.W004")]

@@ -163,7 +163,7 @@ STATIC_ROOT = DATA_DIR / "static"
 SILENCED_SYSTEM_CHECKS = ["deadletters.W004"]  # The web server collects the static files when it starts.
 STORAGES: dict[str, dict[str, object]] = {
     "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"},
-    "staticfiles": {"BACKEND": "deadletters.standalone.staticfiles.ModuleStorage"},
+    "staticfiles": {"BACKEND": "whitenoise.storage.CompressedManifestStaticFilesStorage"},
 }
 
 HTTPS = env.flag("DEADLETTERS_HTTPS", default=False)

@@ -10,9 +10,8 @@ from django import template
 from django.http import HttpRequest
 from django.template.defaultfilters import stringfilter
 from django.template.loader import render_to_string
-from django.templatetags.static import static
 from django.urls import reverse
-from django.utils.html import format_html
+from django.utils.html import format_html, strip_spaces_between_tags
 from django.utils.safestring import SafeString
 from django.utils.text import Truncator
 from django.utils.timezone import get_current_timezone
@@ -120,10 +119,9 @@ def status_chip(status: int) -> dict[str, Any]:
 @register.simple_tag
 @lru_cache(maxsize=128)
 def icon(name: str) -> SafeString:
-    """Render a decorative icon from the sprite. Cached because list rows repeat the same icons."""
-    context = {"sprite": static("deadletters/img/icons.svg"), "name": name}
-    # The surrounding line breaks would show as a space before punctuation.
-    return SafeString(render_to_string("deadletters/components/icon.html", context).strip())
+    """Render a decorative icon. Cached because list rows repeat the same icons."""
+    # The line breaks would show as a space before punctuation, and in the text of a button.
+    return SafeString(strip_spaces_between_tags(render_to_string("deadletters/components/icon.html", {"name": name}).strip()))
 
 
 @register.filter

@@ -1,18 +1,20 @@
 // Prevent double submits of data-once forms.
+"use strict";
+{
+  document.addEventListener("submit", (event) => {
+    if (!event.target.matches("[data-once]")) return;
+    if (event.target.dataset.sent) event.preventDefault();
+    event.target.dataset.sent = "yes";
+  });
 
-document.addEventListener("submit", (event) => {
-  if (!event.target.matches("[data-once]")) return;
-  if (event.target.dataset.sent) event.preventDefault();
-  event.target.dataset.sent = "yes";
-});
+  addEventListener("pageshow", () => {
+    for (const form of document.querySelectorAll("[data-once]")) delete form.dataset.sent;
+  });
 
-addEventListener("pageshow", () => {
-  for (const form of document.querySelectorAll("[data-once]")) delete form.dataset.sent;
-});
-
-// Popovers share a name, so only one can be open. htmx inserts a rejected form before it removes the submitted one,
-// and the browser would close the new popover with its errors.
-document.addEventListener("htmx:beforeSwap", ({ detail }) => {
-  if (!detail.shouldSwap) return;
-  for (const popover of detail.target.querySelectorAll("details.popover[open]")) popover.removeAttribute("name");
-});
+  // Popovers share a name, so only one can be open. htmx inserts a rejected form before it removes the submitted one,
+  // and the browser would close the new popover with its errors.
+  document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+    if (!detail.shouldSwap) return;
+    for (const popover of detail.target.querySelectorAll("details.popover[open]")) popover.removeAttribute("name");
+  });
+}

@@ -32,6 +32,6 @@
   document.addEventListener("keydown", bufferKey);
   document.addEventListener("focusin", discardBuffer);
   document.addEventListener("pointerdown", discardBuffer);
-  // Modules have run by DOMContentLoaded. The timeout lets htmx, which uses the same event, initialize first.
+  // Deferred scripts have run by DOMContentLoaded. The timeout lets htmx, which uses the same event, initialize first.
   document.addEventListener("DOMContentLoaded", () => setTimeout(flushBuffer));
 })();

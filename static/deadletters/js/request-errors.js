@@ -1,71 +1,71 @@
 // Show an error message when an htmx request fails, leaving the user's input in place.
+"use strict";
+{
+  const { isPoll, markStale, toast, strings } = deadletters;
 
-import { isPoll, markStale } from "./polling.js";
-import { toast } from "./toasts.js";
-import { strings } from "./strings.js";
+  const STRING_BY_STATUS = {
+    400: "invalid",
+    403: "forbidden",
+    404: "notFound",
+    409: "conflict",
+    413: "tooLarge",
+    422: "invalid",
+    502: "unavailable",
+    503: "unavailable",
+    504: "timeout",
+  };
+  const SWAPPED_STATUSES = [400, 409, 422]; // see responseHandling in base.html
+  const MAX_MESSAGE_LENGTH = 300;
 
-const STRING_BY_STATUS = {
-  400: "invalid",
-  403: "forbidden",
-  404: "notFound",
-  409: "conflict",
-  413: "tooLarge",
-  422: "invalid",
-  502: "unavailable",
-  503: "unavailable",
-  504: "timeout",
-};
-const SWAPPED_STATUSES = [400, 409, 422]; // see responseHandling in base.html
-const MAX_MESSAGE_LENGTH = 300;
+  // A form shows its error inline. Other elements use a toast.
+  function showError(element, text) {
+    if (!element?.isConnected || !element.matches("form[method=post]")) return toast(text, { sticky: true });
+    clearError(element);
+    const message = document.createElement("p");
+    message.className = "field-error failure";
+    message.setAttribute("role", "alert");
+    element.append(message);
+    message.textContent = text;
+  }
 
-// A form shows its error inline. Other elements use a toast.
-function showError(element, text) {
-  if (!element?.isConnected || !element.matches("form[method=post]")) return toast(text, { sticky: true });
-  clearError(element);
-  const message = document.createElement("p");
-  message.className = "field-error failure";
-  message.setAttribute("role", "alert");
-  element.append(message);
-  message.textContent = text;
+  function clearError(element) {
+    element.querySelectorAll?.(":scope > .failure").forEach((message) => message.remove());
+  }
+
+  function handleFailure(event, text) {
+    const element = event.detail.requestConfig?.elt ?? event.detail.elt;
+    if (isPoll(element)) markStale(element);
+    else showError(element, text);
+  }
+
+  const isFullPage = (text) => /^\s*(<!doctype|<html)/i.test(text);
+  const contentType = (xhr) => xhr.getResponseHeader("Content-Type") ?? "";
+
+  // Return the response body if it is a short plain-text message.
+  function serverMessage(xhr) {
+    const text = xhr.responseText.trim();
+    return contentType(xhr).startsWith("text/plain") && text && text.length <= MAX_MESSAGE_LENGTH ? text : "";
+  }
+
+  function errorMessage(xhr) {
+    return serverMessage(xhr) || strings[STRING_BY_STATUS[xhr.status]] || strings.failed;
+  }
+
+  document.addEventListener("htmx:beforeRequest", (event) => clearError(event.detail.elt));
+
+  // Never swap a full page or plain text into the place of a fragment.
+  const isFragment = (xhr) => xhr.responseText === "" || (contentType(xhr).startsWith("text/html") && !isFullPage(xhr.responseText));
+
+  document.addEventListener("htmx:beforeSwap", (event) => {
+    if (!event.detail.shouldSwap || isFragment(event.detail.xhr)) return;
+    event.detail.shouldSwap = false;
+    event.detail.isError = true;
+  });
+  document.addEventListener("htmx:sendError", (event) => handleFailure(event, strings.offline));
+  document.addEventListener("htmx:timeout", (event) => handleFailure(event, strings.timeout));
+  document.addEventListener("htmx:responseError", (event) => {
+    const { xhr } = event.detail;
+    if (SWAPPED_STATUSES.includes(xhr.status) && isFragment(xhr)) return;
+    handleFailure(event, xhr.status < 400 ? strings.unexpected : errorMessage(xhr));
+  });
 }
-
-function clearError(element) {
-  element.querySelectorAll?.(":scope > .failure").forEach((message) => message.remove());
-}
-
-function handleFailure(event, text) {
-  const element = event.detail.requestConfig?.elt ?? event.detail.elt;
-  if (isPoll(element)) markStale(element);
-  else showError(element, text);
-}
-
-const isFullPage = (text) => /^\s*(<!doctype|<html)/i.test(text);
-const contentType = (xhr) => xhr.getResponseHeader("Content-Type") ?? "";
-
-// Return the response body if it is a short plain-text message.
-function serverMessage(xhr) {
-  const text = xhr.responseText.trim();
-  return contentType(xhr).startsWith("text/plain") && text && text.length <= MAX_MESSAGE_LENGTH ? text : "";
-}
-
-function errorMessage(xhr) {
-  return serverMessage(xhr) || strings[STRING_BY_STATUS[xhr.status]] || strings.failed;
-}
-
-document.addEventListener("htmx:beforeRequest", (event) => clearError(event.detail.elt));
-
-// Never swap a full page or plain text into the place of a fragment.
-const isFragment = (xhr) => xhr.responseText === "" || (contentType(xhr).startsWith("text/html") && !isFullPage(xhr.responseText));
-
-document.addEventListener("htmx:beforeSwap", (event) => {
-  if (!event.detail.shouldSwap || isFragment(event.detail.xhr)) return;
-  event.detail.shouldSwap = false;
-  event.detail.isError = true;
-});
-document.addEventListener("htmx:sendError", (event) => handleFailure(event, strings.offline));
-document.addEventListener("htmx:timeout", (event) => handleFailure(event, strings.timeout));
-document.addEventListener("htmx:responseError", (event) => {
-  const { xhr } = event.detail;
-  if (SWAPPED_STATUSES.includes(xhr.status) && isFragment(xhr)) return;
-  handleFailure(event, xhr.status < 400 ? strings.unexpected : errorMessage(xhr));
-});

@@ -1,3 +1,5 @@
 // Translated strings, rendered as data attributes by components/js_strings.html.
+"use strict";
 
-export const strings = document.getElementById("js-strings").dataset;
+// The later scripts add the functions that they share to this object.
+const deadletters = { strings: document.getElementById("js-strings").dataset };

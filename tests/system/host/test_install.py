@@ -30,7 +30,7 @@ def test_documented_settings_serve_the_dashboard(host):
             "statuses": [page.status_code, login.status_code],
             "policies": [response.get("Content-Security-Policy") for response in (page, login)],
             "htmx_login": Client().get("/dead-letters/", headers={"HX-Request": "true"}).get("HX-Redirect"),
-            "script": finders.find("deadletters/js/app.js"),
+            "script": finders.find("deadletters/js/strings.js"),
         }
     """)
 
