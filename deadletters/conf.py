@@ -17,6 +17,7 @@ from queues.masking.text import MASK
 
 MAX_SECTION_TIMEOUT_SECONDS = 60
 MAX_PAGE_TIMEOUT_SECONDS = 600
+MAX_ENVIRONMENT_LENGTH = 40
 MAX_PATHS = 100
 MAX_PROXIES = 10
 MAX_RETENTION_DAYS = 36_500
@@ -29,6 +30,9 @@ MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
 @dataclass(frozen=True, kw_only=True)
 class Conf:
     """The validated settings. Each attribute is the lower-case form of a key in `DEADLETTERS`."""
+
+    environment: str = ""
+    """The name of this installation, such as "production". Each page and each notification shows it."""
 
     in_app_paths: Sequence[str] = ()
     """Path prefixes whose traceback frames count as application code, even if they look like library frames."""
@@ -94,6 +98,7 @@ class Conf:
             raise InvalidSetting("WEB_THREADS", self.web_threads, "a positive integer")
         if type(self.proxy_count) is not int or not 0 <= self.proxy_count <= MAX_PROXIES:
             raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
+        _check_environment(self.environment)
         _check_alert_channels(self.alert_channels, self.base_url)
         _check_retention(self.retention_days, self.retention_storage)
         if not (isinstance(self.erasure_keys, list | tuple) and all(map(_is_key, self.erasure_keys))):
@@ -112,10 +117,20 @@ class Conf:
         if not (isinstance(paths, list | tuple) and len(paths) <= MAX_PATHS and all(map(_is_path, paths))):
             raise InvalidSetting("IN_APP_PATHS", paths, f"a list of at most {MAX_PATHS} non-empty path prefixes")
 
+    @property
+    def title_prefix(self) -> str:
+        """The text that starts the title of a page or a notification, such as "[production] "."""
+        return f"[{self.environment}] " if self.environment else ""
+
 
 def _check_seconds(name: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= maximum:
         raise InvalidSetting(name, value, f"a number of seconds, more than 0 and at most {maximum}")
+
+
+def _check_environment(name: object) -> None:
+    if not (isinstance(name, str) and name.isprintable() and len(name) <= MAX_ENVIRONMENT_LENGTH):
+        raise InvalidSetting("ENVIRONMENT", name, f"one line of at most {MAX_ENVIRONMENT_LENGTH} characters")
 
 
 def _check_alert_channels(channels: object, base_url: object) -> None:

@@ -1,5 +1,7 @@
 """The Django admin, which edits policies, rules and triage fields, and audits each change. Start with `base`."""
 
+from typing import Any
+
 from django.apps import apps
 from django.contrib import admin
 
@@ -9,13 +11,20 @@ from deadletters.admin import alerts, groups, letters, policies, rights, subject
 __all__ = ["alerts", "groups", "letters", "policies", "register_models", "rights", "subjects"]
 
 
-def register_models(site: admin.AdminSite) -> None:
-    """Add the admin pages of `deadletters` and `queues` to a project's own admin site.
+def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]] | None" = None) -> None:
+    """Add the admin pages of `deadletters` and `queues` to an admin site, in place of any that it has for them.
 
-    Raises:
-        AlreadyRegistered: The site already has one of the models.
+    Args:
+        site: A project's own site, or the default site.
+        base: The `ModelAdmin` class of a theme, from which each page then inherits too.
     """
     for label in ("deadletters", "queues"):
         for model in apps.get_app_config(label).get_models():
-            if admin.site.is_registered(model):
-                site.register(model, type(admin.site.get_model_admin(model)))
+            if not admin.site.is_registered(model):
+                continue
+            model_admin = type(admin.site.get_model_admin(model))
+            if base and not issubclass(model_admin, base):
+                model_admin = type(model_admin.__name__, (model_admin, base), {"__module__": model_admin.__module__})
+            if site.is_registered(model):
+                site.unregister(model)
+            site.register(model, model_admin)

@@ -6,7 +6,7 @@ from typing import Any
 
 from django import forms
 from django.contrib import admin
-from django.db.models import BLANK_CHOICE_DASH, QuerySet
+from django.db.models import BLANK_CHOICE_DASH, Q, QuerySet
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 
@@ -18,13 +18,14 @@ from deadletters.admin.columns import (
     reason_label,
 )
 from deadletters.admin.forms import build_triage_form
-from deadletters.base.filters import reason_name
+from deadletters.base.filters import SubjectFilter, reason_name
 from deadletters.base.labels import get_label, get_reason_title
 from deadletters.base.permissions import VIEW
 from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.contents.payloads.secrets import get_masked_warnings
+from deadletters.contents.subjects.listing import find_exact
 from deadletters.contents.subjects.queries import count_by_subject
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
 from deadletters.triage.letters.actions import TRIAGE_ACTIONS
 from deadletters.triage.letters.forms import LetterTriageForm
@@ -66,6 +67,7 @@ class DeadLetterAdmin(TriageAdmin):
     form = LetterAdminForm
     deferred_fields = LARGE_COLUMNS
     search_fields = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
+    search_help_text = "Search by a subject, such as “order 1042”, or by an exact ID, stream or error fingerprint."
     ordering = ("-dead_lettered_at", "-dead_letter_id")
     list_filter = ("recovery_status", ReasonFilter)
     list_display = (
@@ -95,6 +97,15 @@ class DeadLetterAdmin(TriageAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[DeadLetter]:
         return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
+
+    def get_search_filter(self, term: str) -> Q:
+        """Also match the letters of a subject, by its whole ID with or without its type."""
+        condition = super().get_search_filter(term)
+        if not (keys := [subject.key for subject in find_exact(SubjectFilter(q=term))]):
+            return condition
+        # With OR instead of UNION, PostgreSQL would read every letter.
+        of_subjects = DeadLetterSubject.objects.filter(subject_key__in=keys).values("dead_letter_id")
+        return Q(pk__in=of_subjects.union(DeadLetter.objects.filter(condition).order_by().values("pk")))
 
     def prepare_rows(self, rows: Sequence[DeadLetter]) -> None:
         load_error_lines(rows)

@@ -160,7 +160,7 @@ def send(channel: str, notification: Notification) -> None:
     if not client.add(url):
         raise AlertNotSent(f"The URL of the channel {channel!r} is not a valid Apprise URL.")
     result = client.notify(
-        title=neutralize(notification.title, keep_dots=keep_dots),
+        title=neutralize(conf().title_prefix + notification.title, keep_dots=keep_dots),
         body="\n".join(parts).strip(),
         body_format=NotifyFormat.TEXT,
         notify_type=NotifyType.SUCCESS if notification.is_success else level,

@@ -231,6 +231,7 @@ if ARCHIVE_DIR:
     }
 
 DEADLETTERS: dict[str, Any] = {
+    "ENVIRONMENT": env.text("DEADLETTERS_ENVIRONMENT"),
     "RETENTION_DAYS": {
         status: int(days) if days.isdecimal() else days  # The system check reports an invalid value.
         for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))

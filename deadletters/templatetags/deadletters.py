@@ -18,6 +18,7 @@ from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from deadletters.admin_mixins import get_admin_url
 from deadletters.base.display import dates, links
 from deadletters.base.filters import SOURCES, STATUSES, reason_name
 from deadletters.base.filters.base import ListFilter
@@ -34,6 +35,7 @@ from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.shortcuts import get_subject_url
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
 from deadletters.triage.letters.descriptions import described, group_title
 from deadletters.triage.queues.queries.usage import list_shown_queues
@@ -44,9 +46,6 @@ register = template.Library()
 
 MAX_ERROR = 64_000
 """Characters shown of an error text."""
-
-MAX_LINKED_SUBJECT_LENGTH = 1_000
-"""A subject with more characters is not linked, because its URL would be too long."""
 
 MAX_COUNTED = 10_000
 
@@ -121,7 +120,9 @@ def status_chip(status: int) -> dict[str, Any]:
 def icon(name: str) -> SafeString:
     """Render a decorative icon. Cached because list rows repeat the same icons."""
     # The line breaks would show as a space before punctuation, and in the text of a button.
-    return SafeString(strip_spaces_between_tags(render_to_string("deadletters/components/icon.html", {"name": name}).strip()))
+    return SafeString(
+        strip_spaces_between_tags(render_to_string("deadletters/components/icon.html", {"name": name}).strip())
+    )
 
 
 @register.filter
@@ -256,16 +257,15 @@ def bulk_actions(context: template.Context, status: str = "") -> list[Action]:
 @register.inclusion_tag("deadletters/components/subject_link.html")
 def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
     """Render a subject as a link to its page. A masked subject is not linked, because the URL contains its id."""
-    masked_id, url = mask_subject(subject_type, subject_id), ""
-    if masked_id == subject_id and len(subject_type) + len(subject_id) <= MAX_LINKED_SUBJECT_LENGTH:
-        url = reverse("deadletters:subject_detail", query={"type": subject_type, "id": subject_id})
+    masked_id, url = mask_subject(subject_type, subject_id), get_subject_url(subject_type, subject_id)
     return {"type": display_name(subject_type), "id": display_name(masked_id), "url": url}
 
 
-@register.inclusion_tag("deadletters/components/subject_page_link.html")
-def subject_page_link(subject_type: str, subject_id: str, css_class: str = "") -> dict[str, str]:
-    """Render a link to the application's own page for a subject, if `SUBJECT_LINKS` has its type."""
-    return {"url": links.get_subject_url(subject_type, subject_id), "type": subject_type, "css_class": css_class}
+@register.inclusion_tag("deadletters/components/object_link.html", takes_context=True)
+def object_link(context: template.Context, subject_type: str, subject_id: str, css_class: str = "") -> dict[str, str]:
+    """Render a link to the application's own page for a subject, from `SUBJECT_LINKS` or else from its admin."""
+    url = links.get_object_url(subject_type, subject_id) or get_admin_url(context["request"], subject_type, subject_id)
+    return {"url": url, "type": subject_type, "css_class": css_class}
 
 
 @register.inclusion_tag("deadletters/components/web_link.html")
@@ -273,6 +273,18 @@ def web_link(text: str) -> dict[str, Any]:
     """Render an HTTP(S) URL as a link. Other text, and URLs that contain secrets, are shown as masked text."""
     label = mask_text(text)
     return {"text": label, "is_url": label == text and bool(re.match(r"https?://[^\s]+$", text, re.IGNORECASE))}
+
+
+@register.simple_tag
+def title_prefix() -> str:
+    """Return the environment's name as the start of a page's title, or ""."""
+    return conf().title_prefix
+
+
+@register.inclusion_tag("deadletters/components/environment.html")
+def environment_banner() -> dict[str, str]:
+    """Render the environment's name, if it has one."""
+    return {"name": conf().environment}
 
 
 @register.simple_tag

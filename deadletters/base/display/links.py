@@ -140,7 +140,7 @@ def get_log_url(template: str, get_value: Callable[[str], str]) -> str:
     return _fill(template, **values) if is_safe else ""
 
 
-def get_subject_url(subject_type: str, subject_id: str) -> str:
+def get_object_url(subject_type: str, subject_id: str) -> str:
     """Return the URL of the application's own page for a subject."""
     if any(find_problems()) or subject_type not in conf().subject_links:
         return ""

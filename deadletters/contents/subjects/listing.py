@@ -16,7 +16,7 @@ from deadletters.base.digests import get_sort_salt
 from deadletters.base.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.contents.payloads.letters import get_view_version
 from deadletters.contents.subjects.queries import count_by_subject, list_queued_types
-from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount
+from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount, SubjectDelta
 from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
@@ -98,7 +98,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     """
     if filters.names_secret:
         return CursorPage(rows=[])
-    exact = _find_exact(filters)
+    exact = find_exact(filters)
     filters = _split_search(filters)
     subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0)
     if filters.type:
@@ -162,13 +162,17 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     return replace(filters, type=types[0], q=match["id"] or "") if types else filters
 
 
-def _find_exact(filters: SubjectFilter) -> list[SubjectRow]:
+def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     """Return the subjects whose whole ID is the search term, or its part after a type. Secret IDs never match."""
     if not filters.q or filters.after:
         return []
     known_types = {filters.type} if filters.type else {name for name in _list_types() if len(name) < TYPE_PREFIX}
+    readings = _list_readings(filters)
+    # The first letters of a new type are not rolled up yet.
+    deltas = SubjectDelta.objects.filter(subject_id__in=[subject_id for _word, subject_id in readings])
+    known_types.update(deltas.values_list("subject_type", flat=True).distinct()[:MAX_TYPES])
     candidates: dict[tuple[str, str], bool] = {}
-    for word, subject_id in _list_readings(filters):
+    for word, subject_id in readings:
         queued_types = list_queued_types(subject_id)
         for name in sorted(known_types.union(queued_types, [word]) - {""}):
             has_word = not word or (name.lower() == word.lower() and mask_text(name) == name)

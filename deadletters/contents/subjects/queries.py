@@ -3,11 +3,13 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from uuid import UUID
 
 from django.db.models import Q, QuerySet
 
-from deadletters.models import DeadLetter
+from deadletters.lifecycle.rules import UNRESOLVED
+from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import SOURCES
 from queues.db import fetch_all, fetch_value
 
@@ -25,6 +27,35 @@ _QUEUED_SUBJECTS_SQL = " UNION ".join(
     """  # noqa: S608 - built from constants
     for source in SOURCES
 )
+
+_RETRYING_SQL = " UNION ALL ".join(
+    f"""
+    SELECT FROM {source}
+     WHERE failure_detail -> 'subjects' @> jsonb_build_array(jsonb_build_object('type', %(type)s::text, 'id', s.id))
+       AND failure_detail IS NOT NULL AND processed_at IS NULL AND failing_since IS NOT NULL
+    """
+    for source in SOURCES
+)
+_UNFINISHED_SQL = f"""
+WITH s AS (SELECT DISTINCT id, deadletters_subject_key(%(type)s, id) AS subject_key FROM unnest(%(ids)s::text[]) AS id)
+SELECT s.id, c.recovery_status AS status, sum(c.n)::bigint AS n
+  FROM s JOIN (SELECT subject_key, recovery_status, n FROM deadletters_subject_counts
+               UNION ALL
+               SELECT subject_key, recovery_status, n FROM deadletters_subject_deltas) c USING (subject_key)
+ WHERE c.recovery_status = ANY (%(statuses)s)
+ GROUP BY 1, 2
+UNION ALL
+SELECT s.id, NULL, (SELECT count(*) FROM ({_RETRYING_SQL}) m) FROM s
+ ORDER BY status
+"""  # noqa: S608 - built from constants
+
+
+@dataclass
+class Unfinished:
+    """A subject's unfinished letters by recovery status, and its retrying messages."""
+
+    letters: dict[RecoveryStatus, int] = field(default_factory=dict)
+    retrying: int = 0
 
 
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:
@@ -54,6 +85,18 @@ def list_queued_types(subject_id: str) -> list[str]:
     """Return the types under which queued messages name an ID."""
     params = {"subjects": json.dumps([{"id": subject_id}]), "id": subject_id, "limit": MAX_NAMING_MESSAGES}
     return sorted({row.type for row in fetch_all(_QUEUED_SUBJECTS_SQL, params)})
+
+
+def count_unfinished(subject_type: str, subject_ids: Iterable[str]) -> Mapping[str, Unfinished]:
+    """Return the unfinished work of each subject by ID, from one query."""
+    counts = {subject_id: Unfinished() for subject_id in subject_ids}
+    params = {"type": subject_type, "ids": list(counts), "statuses": [status.value for status in UNRESOLVED]}
+    for row in fetch_all(_UNFINISHED_SQL, params):
+        if row.status is None:
+            counts[row.id].retrying = row.n
+        elif row.n:
+            counts[row.id].letters[RecoveryStatus(row.status)] = row.n
+    return counts
 
 
 def count_by_subject(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:

@@ -76,7 +76,7 @@ def test_invalid_template_gives_one_error_and_no_link(settings, template):
     (error,) = check_links()
 
     assert error.msg.startswith("SUBJECT_LINKS['order']")
-    assert links.get_subject_url("order", "1") == ""
+    assert links.get_object_url("order", "1") == ""
 
 
 @pytest.mark.parametrize(
@@ -113,12 +113,12 @@ def test_entry_is_chosen_by_source_and_type(settings):
     [("//evil.test", "%2F%2Fevil.test"), ('a?b#c@d&"{id}', "a%3Fb%23c%40d%26%22%7Bid%7D"), ("%2e%2e", "%252e%252e")],
 )
 def test_values_are_encoded(subject_id, encoded):
-    assert links.get_subject_url("order", subject_id) == f"https://shop.test/o/{encoded}/"
+    assert links.get_object_url("order", subject_id) == f"https://shop.test/o/{encoded}/"
 
 
 @pytest.mark.parametrize("value", ["", ".", "..", "a/../b", "..\\a", SECRET, MASK, "[erased]", "é" * 700])
 def test_unsafe_value_gets_no_link(value):
-    assert links.get_subject_url("order", value) == ""
+    assert links.get_object_url("order", value) == ""
     assert links.get_code_url(SHOP, value, "/app/a.py", "1") == ""
     assert links.get_compare_url(SHOP, value, "2") == links.get_compare_url(SHOP, "1", value) == ""
 

@@ -1,0 +1,145 @@
+"""Link the admin pages of a host project's own models to their failures, and back.
+
+This is not part of `deadletters.admin`, because importing that package registers our models on the default site.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
+
+from django.contrib import admin
+from django.contrib.admin.utils import quote
+from django.contrib.admin.views.main import ChangeList
+from django.core import checks
+from django.core.exceptions import FieldDoesNotExist
+from django.db import transaction
+from django.db.models import Field, Model
+from django.http import HttpRequest, HttpResponse
+from django.template.loader import render_to_string
+from django.urls import NoReverseMatch, reverse
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.base.display.sections import load_section
+from deadletters.base.permissions import VIEW
+from deadletters.contents.subjects.queries import Unfinished, count_unfinished
+from deadletters.shortcuts import get_subject_url
+from queues.masking.text import mask_subject
+
+if TYPE_CHECKING:
+    _Admin = admin.ModelAdmin[Any]
+else:
+    _Admin = object
+
+_model_admins: "WeakKeyDictionary[FailuresMixin, None]" = WeakKeyDictionary()
+"""The instances of the mixin, in the order of their registration."""
+
+
+class FailuresMixin(_Admin):
+    """Shows each object's unfinished letters and retrying messages, in the last column and at the top of its page.
+
+    List it before `ModelAdmin`. Users who may not view the dashboard see nothing of it. If the counts cannot be read
+    within SECTION_TIMEOUT_SECONDS, the page says that they are unknown.
+
+    Attributes:
+        subject_type: The type of the objects' subjects, such as "order". Defaults to the model's name in lower case.
+        subject_id_field: The field that has the subject's ID.
+    """
+
+    subject_type = ""
+    subject_id_field = "pk"
+
+    def __init__(self, model: type[Model], admin_site: admin.AdminSite) -> None:
+        super().__init__(model, admin_site)
+        self.subject_type = self.subject_type or str(self.opts.model_name)
+        _model_admins[self] = None
+
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        errors = super().check(**kwargs)
+        if _get_id_field(self) is None:
+            message = f"subject_id_field is {self.subject_id_field!r}, which is not a column of {self.opts.label}."
+            errors.append(checks.Error(message, obj=type(self), id="deadletters.E008"))
+        return errors
+
+    # The column and the field are added last, so that the project's own lists of columns and fields need no change.
+
+    def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
+        changelist = super().get_changelist_instance(request)
+        if request.user.has_perm(VIEW):
+            column = _build_column(self, lambda: changelist.result_list, is_list=True)
+            changelist.list_display = [*changelist.list_display, column]
+        return changelist
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        obj, form = context.get("original"), context["adminform"]
+        if obj is not None and request.user.has_perm(VIEW):
+            field = _build_column(self, lambda: [obj], is_list=False)
+            (heading, options), *others = form.fieldsets or [(None, {"fields": []})]
+            form.fieldsets = [(heading, {**options, "fields": [field, *options["fields"]]}), *others]
+            form.readonly_fields = [*form.readonly_fields, field]
+        return super().render_change_form(request, context, *args, **kwargs)
+
+
+def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> str:
+    """Return the URL of a subject's object in an admin that has the mixin and that the user may view, or ""."""
+    if mask_subject(subject_type, subject_id) != subject_id:
+        return ""
+    for model_admin in list(_model_admins):
+        field, opts, site = _get_id_field(model_admin), model_admin.opts, model_admin.admin_site
+        # A field that is not unique, such as a payment's order, names another model's object.
+        if model_admin.subject_type != subject_type or not (field and field.unique) or not site.has_permission(request):
+            continue
+        if model_admin.has_view_or_change_permission(request):
+            prefix = f"{site.name}:{opts.app_label}_{opts.model_name}"
+            with suppress(NoReverseMatch):  # This site is not served here.
+                if field.primary_key:
+                    return reverse(f"{prefix}_change", args=[quote(subject_id)])
+                return reverse(f"{prefix}_changelist", query={field.name: subject_id})
+    return ""
+
+
+def _get_id_field(model_admin: FailuresMixin) -> "Field[Any, Any] | None":
+    name = model_admin.subject_id_field
+    with suppress(FieldDoesNotExist):
+        field = model_admin.opts.pk if name == "pk" else model_admin.opts.get_field(name)
+        if isinstance(field, Field) and field.column and not field.many_to_many:
+            return field
+    return None
+
+
+def _build_column(
+    model_admin: FailuresMixin, list_objects: Callable[[], Iterable[Model]], *, is_list: bool
+) -> Callable[[Model], str]:
+    """Return a column for one response. It loads the counts of all objects when the first is rendered."""
+    subject_type = model_admin.subject_type
+
+    def get_id(obj: Model) -> str | None:
+        value = obj.serializable_value(model_admin.subject_id_field)
+        return None if value is None else str(value)
+
+    @cache
+    def load_counts() -> Mapping[str, Unfinished]:
+        # The count of a masked ID would confirm it.
+        ids = [pk for pk in map(get_id, list_objects()) if pk is not None and mask_subject(subject_type, pk) == pk]
+        return load_section("failures of objects", lambda: _read_counts(subject_type, ids)).value or {}
+
+    @admin.display(description=_("Failures"))
+    def failures(obj: Model) -> str:
+        subject_id, url = get_id(obj), ""
+        if subject_id is None:
+            return model_admin.get_empty_value_display()
+        with suppress(NoReverseMatch):  # The dashboard is served elsewhere.
+            url = get_subject_url(subject_type, subject_id)
+        context = {"unfinished": load_counts().get(subject_id), "url": url, "is_list": is_list}
+        return render_to_string("admin/deadletters/failures.html", context)
+
+    return failures
+
+
+def _read_counts(subject_type: str, subject_ids: list[str]) -> Mapping[str, Unfinished]:
+    counts = count_unfinished(subject_type, subject_ids)
+    transaction.set_rollback(True)  # This undoes the section's time limit without another query.
+    return counts
