@@ -57,7 +57,7 @@ TRANSPORTS: Mapping[str, str] = {
 TRANSPORT_OPTIONS: Mapping[str, Mapping[str, type]] = {
     "inbox": {},
     "kafka": {"servers": str, "topic": str, "client": Mapping},
-    "kombu": {"url": str, "queue": str},
+    "kombu": {"url": str, "queue": str, "exchange": str, "routing_key": str},
 }
 BROKER_SCHEMES = ("amqp", "amqps", "pyamqp", "redis", "rediss", "redis+socket", "sentinel", "memory")
 
@@ -281,7 +281,7 @@ def _check_routes(routes: object) -> None:
 def _check_route_options(destination: str, transport: str, options: Mapping[str, Any]) -> None:
     allowed = TRANSPORT_OPTIONS[transport]
     for name, value in options.items():
-        if name not in allowed or not isinstance(value, allowed[name]) or value == "":
+        if name not in allowed or not isinstance(value, allowed[name]) or (value == "" and name != "routing_key"):
             expected = f"a valid option of the {transport} transport ({', '.join(allowed) or 'it has none'})"
             raise InvalidSetting(f"ROUTES[{destination!r}]", mask({name: value}), expected)
     if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:

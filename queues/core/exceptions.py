@@ -44,6 +44,14 @@ class NoRoute(QueuesError):
     """The message has no destination."""
 
 
+class Unroutable(QueuesError):
+    """The message has reached no queue, because its exchange or a binding is missing."""
+
+
+class ExchangeRefused(QueuesError):
+    """A queue of an exchange has refused the message. The exchange's other queues may have it."""
+
+
 class ConsumerRejected(QueuesError):
     """The broker denied access to the queue, and retrying cannot help."""
 

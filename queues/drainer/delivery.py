@@ -9,7 +9,7 @@ from deadletters.common.failures.failure import Failure, attribution
 from queues.conf import conf, dead_letter_store
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import CONNECTOR_PREFIX
-from queues.core.exceptions import AttemptInterrupted, NotReady, PublishUnconfirmed, TimeLimitExceeded
+from queues.core.exceptions import AttemptInterrupted, ExchangeRefused, NotReady, PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import (
     OUTAGE_REASONS,
     Cause,
@@ -143,6 +143,8 @@ class Delivery:
         result = self.result(OutcomeKind.UNCONFIRMED if is_unconfirmed else decision.kind)
         result.attempts = attempts
         result.cause, result.reason, result.delay = decision.cause, decision.reason, decision.delay
+        if result.cause and isinstance(error, ExchangeRefused):
+            result.cause = Cause.TERMINAL  # A policy or a deploy must not give the other subscribers more copies.
         result.failure = failure = attribution(error)
         if hide := self.hide_secrets:
             result.failure = replace(failure, message=hide(failure.message), trace=hide(failure.trace))

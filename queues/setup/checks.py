@@ -19,7 +19,7 @@ from psycopg import IsolationLevel
 
 from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
 from deadletters.common.text import escape_controls
-from queues.conf import UNVERSIONED, conf, dead_letter_store
+from queues.conf import UNVERSIONED, conf, dead_letter_store, parse_route
 from queues.core.registry import registry as handlers
 from queues.db import get_missing_options
 from queues.masking.text import mask_text
@@ -30,6 +30,7 @@ from queues.routers import APP_LABELS
 from queues.setup.definitions import get_app_labels
 from queues.setup.migrating import describe_drift, is_migrated, reject_old_database
 from queues.store import partitions
+from queues.transports.kombu import KombuTransport
 from queues.upkeep import stranded
 from queues.workers.schedule import get_entries
 from queues.workers.wakeups import DRAIN_WAKEUPS
@@ -69,6 +70,18 @@ def check_build_name(**_: Any) -> list[CheckMessage]:
         return []
     hint = 'Set QUEUES["GENERATION"] to a name that all workers of a build share, such as its Git revision.'
     return [checks.Warning(message, hint=hint, id="queues.W007")]
+
+
+@register()
+def check_routes(**_: Any) -> list[CheckMessage]:
+    """Check the routes to exchanges, without connecting to their brokers."""
+    messages: list[CheckMessage] = []
+    for destination, route in conf().routes.items():
+        transport, options = parse_route(route)
+        if transport == "kombu" and (hint := KombuTransport(**options).find_route_error()):
+            message = f'The route QUEUES["ROUTES"][{destination!r}] cannot publish messages.'
+            messages.append(checks.Error(message, hint=hint, id="queues.E009"))
+    return messages
 
 
 @register()

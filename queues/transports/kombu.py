@@ -7,14 +7,15 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import ClassVar
 
+from amqp.exceptions import MessageNacked, NotFound
 from celery import current_app
 from kombu.connection import Connection
 from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange
 
 from deadletters.common.connections import get_broker_timeouts
-from deadletters.common.publisher import Publisher
+from deadletters.common.publisher import MAX_NAME_BYTES, Publisher
 from queues.conf import conf
-from queues.core.exceptions import NotReady
+from queues.core.exceptions import DestinationMissing, ExchangeRefused, NotReady, Unroutable
 from queues.transports import cloudevents
 from queues.transports.base import OutgoingMessage
 
@@ -23,22 +24,74 @@ _idle_publishers: dict[tuple[int, Hashable], deque["Publisher"]] = {}
 
 
 class KombuTransport:
-    """Publishes to an existing queue on a broker.
+    """Publishes to an existing queue on a broker, or to an existing exchange of RabbitMQ.
 
     Args:
         url: The broker URL. Defaults to Celery's broker.
         queue: The queue name. Defaults to the message's destination.
+        exchange: The exchange to publish to, instead of a queue.
+        routing_key: The routing key for the exchange, which may be empty. Defaults to the message's type.
     """
 
     atomic: ClassVar[bool] = False
 
-    def __init__(self, *, url: str = "", queue: str = "") -> None:
+    def __init__(self, *, url: str = "", queue: str = "", exchange: str = "", routing_key: str | None = None) -> None:
         self.url = url
         self.queue = queue
+        self.exchange = exchange
+        self.routing_key = routing_key
+
+    def find_route_error(self) -> str:
+        """Return why the options cannot work and how to fix them, or "". The text never quotes the URL."""
+        if not self.exchange:
+            return "" if self.routing_key is None else 'A routing key needs an exchange. Add "exchange", or remove it.'
+        if self.queue:
+            return 'A route cannot have both a queue and an exchange. Remove "queue" or "exchange".'
+        if any(len(name.encode()) > MAX_NAME_BYTES for name in (self.exchange, self.routing_key or "")):
+            return f'Shorten "exchange" and "routing_key" to at most {MAX_NAME_BYTES} bytes each.'
+        with suppress(ImportError, AttributeError, KeyError, ValueError):  # Celery's URL is invalid, or has no client.
+            if (self.url or default_url()).lower().startswith(("amqp://", "amqps://", "pyamqp://")):
+                return ""
+        return (
+            'Only RabbitMQ confirms that an exchange has routed a message. Set "url", which defaults to '
+            "Celery's broker, to an amqp:// or amqps:// URL, or publish to a queue."
+        )
 
     def publish(self, message: OutgoingMessage) -> None:
-        """Send the message once and wait for the broker's confirmation. See `Publisher.send` for the exceptions."""
-        url, queue = self.url or default_url(), self.queue or message.destination or ""
+        """Send the message once and wait for the broker's confirmation. See `Publisher.send` for the exceptions.
+
+        Raises:
+            Unroutable: The exchange does not exist, or has no binding for the message.
+            ExchangeRefused: A queue of the exchange has refused the message.
+        """
+        if route_error := self.find_route_error():  # A worker can start without the system checks.
+            raise NotReady(route_error)
+        if self.exchange:
+            self._send_to_exchange(message)
+        else:
+            # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
+            self._send(message, self.queue or message.destination or "")
+
+    def _send_to_exchange(self, message: OutgoingMessage) -> None:
+        key = message.message_type if self.routing_key is None else self.routing_key
+        # The errors are raised without their causes, which would be classified as an outage.
+        try:
+            self._send(message, key)
+        except NotFound:
+            raise Unroutable(f'There is no exchange "{self.exchange}". Check the name, or create it.') from None
+        except DestinationMissing:
+            reason = f'The exchange "{self.exchange}" has no queue for the routing key "{key}". Bind one.'
+            raise Unroutable(reason) from None
+        except NotReady as error:
+            if not isinstance(error.__cause__, MessageNacked):
+                raise
+            raise ExchangeRefused(
+                f'A queue of the exchange "{self.exchange}" refused the message, and may be full. '
+                "Each attempt can give the other queues a copy."
+            ) from None
+
+    def _send(self, message: OutgoingMessage, routing_key: str) -> None:
+        url = self.url or default_url()
         properties = {
             "content_type": cloudevents.CONTENT_TYPE,
             "content_encoding": "utf-8",
@@ -49,9 +102,8 @@ class KombuTransport:
         with borrow_publisher(url, partial(create_connection, url)) as publisher:
             publisher.send(
                 cloudevents.get_body(message),
-                # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
-                exchange=Exchange(""),
-                routing_key=queue,
+                exchange=Exchange(self.exchange),
+                routing_key=routing_key,
                 headers=cloudevents.build_headers(message),
                 properties=properties,
                 must_be_declared=True,

@@ -44,6 +44,7 @@ ON_REQUEST = {
     "client_memory": "tests.bench.capture.client_memory",
     "client_latency": "tests.bench.capture.client_latency",
     "django_tasks": "tests.bench.django_tasks.django_tasks",
+    "exchange_outbox": "tests.bench.outbox.exchange_outbox",
     "failure_cpu": "tests.bench.imports.failure_cpu",
     "fleet_pages": "tests.bench.fleet_pages.fleet_pages",
     "growth": "tests.bench.growth.growth",
