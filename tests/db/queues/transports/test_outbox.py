@@ -297,7 +297,7 @@ def test_most_specific_route_wins(routes):
         {"orders": {"transport": "kombu", "url": "http://ann:hunter2@host/"}},
         {"orders": {"transport": "kombu", "url": 7}},
         {"orders": {"transport": "kombu", "queue": ""}},
-        {"orders": {"transport": "kombu", "exchange": "x"}},
+        {"orders": {"transport": "kombu", "exchange": ""}},
         {"orders": "kafka"},
         {"orders": {"transport": "kafka", "client": {"sasl.password": "hunter2"}}},
         {"orders": {"transport": "kafka", "servers": "kafka:9092", "client": "sasl.password=hunter2"}},
