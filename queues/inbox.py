@@ -10,12 +10,20 @@ from uuid import UUID
 from asgiref.sync import sync_to_async
 from uuid_utils.compat import uuid7
 
+from deadletters.common.request_ids import is_request_id
+from deadletters.common.text import is_storable_text
 from queues.conf import conf, get_json_encoder
-from queues.core import tracing
-from queues.core.messages import NewMessage, stream_uuid, validate
+from queues.core import calling, tracing
+from queues.core.messages import MAX_HEADERS, NewMessage, stream_uuid, validate
 from queues.core.sources import INBOX
+from queues.masking.documents import mask
 from queues.store.messages import MessageRow, insert
 from queues.workers import wakeups
+
+MAX_REQUEST_ID_LENGTH = 500
+# Inheriting stops short of the limits of a receiving inbox and of AMQP, because transports add headers too.
+INHERIT_UP_TO_HEADERS = MAX_HEADERS - 10
+INHERIT_UP_TO_BYTES = 64_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,7 +62,7 @@ def send(
         message_type: The type that a handler is registered for, up to 500 characters.
         payload: A JSON value of up to MAX_PAYLOAD_BYTES. The handler receives an equal value, although the order of
             dictionary keys may differ. Other objects are converted by the JSON_ENCODER setting; see `PayloadEncoder`.
-        headers: Up to 100 string headers.
+        headers: Up to 100 string headers. In a handler, the request IDs of its own message are added.
         stream: A name or UUID. Messages in the same stream are handled in order, one at a time.
         delay: The time to wait before the first attempt. The message keeps its place in its stream, so later messages
             of that stream wait at least as long.
@@ -109,7 +117,7 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
     validate(message)
     encoded = message.encode(conf().payload_limits(), encoder=get_json_encoder(), keep_bytes=keep_bytes)
     metadata: dict[str, Any] = {}
-    if headers := {**tracing.get_trace_headers(), **message.headers}:
+    if headers := _add_request_ids({**tracing.get_trace_headers(), **message.headers}):
         metadata["headers"] = headers
     if message.stream is not None:
         metadata["stream"] = str(message.stream)
@@ -128,3 +136,19 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
         max_attempts=message.max_attempts,
         max_delays=message.max_delays,
     )
+
+
+def _add_request_ids(own_headers: dict[str, str]) -> dict[str, str]:
+    """Add the request IDs of the message that is being handled, unless they are already set, secret or do not fit."""
+    headers = own_headers
+    for name, value in (calling.handled_headers.get() or {}).items():
+        if not is_request_id(name) or name.lower() in map(str.lower, headers):
+            continue
+        text = str(value) if type(value) is int else value
+        if not is_storable_text(text) or len(text) > MAX_REQUEST_ID_LENGTH or mask({name: text}) != {name: text}:
+            continue
+        extended = {**headers, name: text}
+        size = sum(len((key + item).encode()) for key, item in extended.items())
+        if len(extended) <= INHERIT_UP_TO_HEADERS and size <= INHERIT_UP_TO_BYTES:
+            headers = extended
+    return headers

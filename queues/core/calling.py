@@ -3,14 +3,39 @@
 import asyncio
 import inspect
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from typing import Any
 
 from asgiref.sync import async_to_sync
 
+from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
+from queues.core.hooks import DeadLetter
+from queues.core.messages import Message
+
 deadline: ContextVar[float | None] = ContextVar("deadline", default=None)
 """The `time.monotonic()` value at which `call` cancels a coroutine, or None for no time limit."""
+
+handled_headers: ContextVar[Mapping[str, object] | None] = ContextVar("handled_headers", default=None)
+"""The headers of the message that is being handled. New messages inherit the request IDs among them."""
+
+
+def call_with_message(function: Callable[..., object], message: Message | DeadLetter) -> object:
+    """Call a handler, a projection or a hook like `call`, with `handled_headers` set."""
+    token = handled_headers.set(get_headers(message))
+    try:
+        return call(function, message)
+    finally:
+        handled_headers.reset(token)
+
+
+def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:
+    """Return the headers of a message or a letter, or none if they cannot be read."""
+    try:
+        headers = message.headers
+    except (DeadLetterPurged, PayloadUnreadable):
+        return {}
+    return headers if isinstance(headers, Mapping) else {}  # A row inserted with SQL can have any JSON value.
 
 
 def call(function: Callable[..., object], *arguments: Any) -> object:

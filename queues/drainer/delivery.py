@@ -1,7 +1,7 @@
 """A claimed message on its way through the drainer, and the result of delivering it."""
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -50,6 +50,7 @@ class Delivery:
         may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
         event_type: The type of a perspective's event, once its body has been read.
+        headers: The headers of the message, or of a hook's letter, until its handler starts.
         hide_secrets: For a hook, hides the secrets of its letter. Nothing could find those in the hook's own message.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
@@ -67,6 +68,7 @@ class Delivery:
     runs_once: bool = False
     has_logged_error: bool = False
     event_type: str | None = None
+    headers: Mapping[str, object] | None = None
     hide_secrets: Callable[[str], str] | None = None
     thread_id: int | None = None
     scopes: Scopes | None = None

@@ -10,7 +10,7 @@ from deadletters.common.failures.failure import Failure
 from queues import hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
 from queues.core import tracing, tuning
-from queues.core.calling import call
+from queues.core.calling import call_with_message, get_headers
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
 from queues.core.hooks import DeadLetter
@@ -106,7 +106,8 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
             return _prepare_event(delivery, queue.perspective, body)
         message = _build_message(delivery, body, handler.type)
         argument = _prepare_hook(delivery, message) if handler.hook_for else message
-        return _with_tracing(partial(call, handler.function, argument), message)
+        delivery.headers = get_headers(argument)
+        return _with_tracing(partial(call_with_message, handler.function, argument), message)
     except PayloadUnreadable as error:
         return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
 
@@ -126,6 +127,7 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
     applied_types = registry.with_other_names(projection.event_types) if projection else {}
     if projection and event_type in applied_types:
         event = _build_message(delivery, body, applied_types[event_type])
+        delivery.headers = get_headers(event)
         return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
     if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
         return partial(Skipped, f"The perspective no longer subscribes to {event_type}.")

@@ -14,7 +14,7 @@ from uuid_utils.compat import uuid7
 from deadletters.client.replay.exports import read_export
 from deadletters.common.failures.failure import Failure
 from queues.conf import conf, get_json_encoder
-from queues.core.calling import call
+from queues.core.calling import call_with_message
 from queues.core.exceptions import CannotReplay as CannotReplay
 from queues.core.exceptions import NoHandler as NoHandler
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
@@ -49,7 +49,7 @@ def run(
     if handler is None or handler.hook_for is not None:
         raise NoHandler(f"No handler is registered for {message_type}.")
     message = _build_message(handler, INBOX, handler.type, payload, attempts=attempts, delays=delays)
-    return call(handler.function, message._replace(id=message_id or message.id, headers=headers or {}))
+    return call_with_message(handler.function, message._replace(id=message_id or message.id, headers=headers or {}))
 
 
 def apply(
@@ -72,7 +72,7 @@ def apply(
         raise NoHandler(f"No projection applies {event_type} to {perspective}.")
     message = _build_message(projection.handler, PERSPECTIVES, applied_types[event_type], data)
     meta = message.meta._replace(stream=str(stream), stream_id=stream_uuid(stream), version=version)
-    return call(projection.handler.function, message._replace(headers=headers or {}, meta=meta))
+    return call_with_message(projection.handler.function, message._replace(headers=headers or {}, meta=meta))
 
 
 def run_hook(
@@ -114,7 +114,7 @@ def run_hook(
     encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
     metadata = json.dumps({"headers": dict(headers or {})})
     body = StoredBody(event_data=encoded.json, metadata=metadata, envelope_raw=encoded.raw)
-    return call(handler.function, parse_hook_message(message, read=lambda _: body, limits=limits))
+    return call_with_message(handler.function, parse_hook_message(message, read=lambda _: body, limits=limits))
 
 
 def replay(

@@ -57,7 +57,8 @@ def _prepare_handler(export: Export) -> Replay:
 
     def call_handler(deadline: float | None) -> object:
         calling.deadline.set(deadline)
-        return calling.call(handler.function, hooks.parse_dead_letter(message) if handler.hook_for else message)
+        argument = hooks.parse_dead_letter(message) if handler.hook_for else message
+        return calling.call_with_message(handler.function, argument)
 
     return Replay(
         name=name,

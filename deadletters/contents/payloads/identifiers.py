@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from deadletters.common.json_text import RawJSON
+from deadletters.common.request_ids import TRACE_FORMATS
 from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK
 
@@ -33,19 +34,6 @@ _PARTS = (
 )
 """Find the fields of a compound value, and the UUIDs, X-Ray IDs and hexadecimal IDs in it."""
 _HEXADECIMAL = re.compile(r"[\da-f-]{14,}")
-
-_TRACE_FORMATS = {
-    "traceparent": r"[\da-f]{2}-([\da-f]{32})-",
-    "b3": r"([\da-f]{16,32})-",
-    "x-b3-traceid": r"([\da-f]{16,32})\Z",
-    "uber-trace-id": r"([\da-f]{1,32})(?::|%3A)",
-    "sentry-trace": r"([\da-f]{32})",
-    "x-datadog-trace-id": r"(\d{1,20})\Z",
-    "x-amzn-trace-id": r".*?\bRoot=([\da-f-]{35})",
-    "awstraceheader": r".*?\bRoot=([\da-f-]{35})",
-    "trace_id": r"([\w-]+)\Z",
-}
-"""Where each propagation format has the trace ID, by header name and in order of preference."""
 
 
 def list_headers(metadata: MaskedJSON) -> list[tuple[str, str]]:
@@ -87,7 +75,7 @@ def get_header(headers: list[tuple[str, str]], name: str) -> str:
 
 def get_trace_id(headers: list[tuple[str, str]]) -> str:
     """Return the trace ID in the result of `list_headers`, or ""."""
-    for name, pattern in _TRACE_FORMATS.items():
+    for name, pattern in TRACE_FORMATS.items():
         if match := re.match(pattern, get_header(headers, name), re.IGNORECASE):
             return match[1]
     return ""
@@ -112,6 +100,15 @@ def _iter_candidates(headers: list[tuple[str, str]]) -> Iterator[str]:
     for value in values:
         for pattern in _PARTS:
             yield from pattern.findall(unquote(value))
+
+
+def parse_search_term(term: str) -> list[str]:
+    """Return the normalized identifiers that a search term can stand for.
+
+    Datadog shows a trace ID as 32 hexadecimal digits, but its header has only the random lower half, in decimal.
+    """
+    forms = [term, str(int(term[16:], 16))] if re.fullmatch(r"[0-9a-fA-F]{32}", term) else [term]
+    return [identifier for form in forms if (identifier := normalize_identifier(form))]
 
 
 def normalize_identifier(text: str) -> str:

@@ -21,7 +21,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.models import DeadLetter
-from queues import Delay, InvalidMessage, send, task_backend, testing
+from queues import Delay, InvalidMessage, handles, send, task_backend, testing
 from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import Cause
 from queues.models import InboxMessage
@@ -95,6 +95,15 @@ def test_task_gets_its_arguments_and_sends_the_signals(events):
     assert events == [("READY", 0, []), ("RUNNING", 1, []), ("SUCCESSFUL", 1, [])]
     assert (events.result.id, events.result.return_value) == (result.id, [1.5, ([2], "three"), {"first": {"a": None}}])
     assert not InboxMessage.objects.exists()
+
+
+def test_task_inherits_the_request_id_of_the_handler_that_enqueues_it():
+    child = task(echo)
+    handles("test.Parent")(lambda message: child.enqueue(1))
+
+    testing.run("test.Parent", 1, headers={"request-id": "req-1"})
+
+    assert InboxMessage.objects.filter(**{"metadata__headers__request-id": "req-1"}).exists()
 
 
 def test_enqueue_joins_the_transaction_of_the_caller():

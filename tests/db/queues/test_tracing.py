@@ -61,6 +61,20 @@ def test_context_passes_through_the_outbox_and_the_event_store(get_spans, handle
     assert parents == dict.fromkeys(["process test.Pay", "process test.Happened"], checkout.context.span_id)
 
 
+def test_message_from_a_handler_continues_its_span_and_keeps_the_request_id(get_spans, handlers):
+    received = []
+    handles("test.Pay")(lambda message: send("test.Ship", {}))
+    handles("test.Ship")(received.append)
+
+    with trace.get_tracer("shop").start_as_current_span("checkout"):
+        send("test.Pay", {}, headers={"request-id": "req-1"})
+    drain()
+
+    _, pay, ship = get_spans()
+    assert ship.parent.span_id == pay.context.span_id
+    assert received[0].headers["request-id"] == "req-1"
+
+
 def test_tracing_does_not_change_the_failure_group(request, handlers):
     @handles("test.Pay", max_attempts=1)
     def pay(message):

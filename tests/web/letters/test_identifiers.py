@@ -15,6 +15,8 @@ from deadletters.erasure.services import erase_subject
 from deadletters.models import LetterSearchEntry
 from deadletters.triage.letters import search
 from deadletters.triage.letters.queries import listing
+from deadletters.triage.queues.queries.lookup import find_messages
+from queues import Terminal, handles, send, testing
 from tests.support.api import APIClient
 from tests.support.factories import create_letter, create_user
 from tests.support.html import select
@@ -28,6 +30,7 @@ TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 TRACEPARENT = f"00-{TRACE}-{SPAN}-01"
 XRAY = "1-5759e988-bd862e3fe1be46a994272793"
 DATADOG = "7277407061855694839"
+DATADOG_128 = f"6790a1b200000000{int(DATADOG):016x}"
 
 CASES = {
     "django-structlog": ({"headers": {"__django_structlog__": {"request_id": REQUEST, "user_id": 7}}}, [REQUEST]),
@@ -37,6 +40,10 @@ CASES = {
     "Jaeger": ({"headers": {"uber-trace-id": f"{TRACE[1:]}%3A{SPAN}%3A0%3A1"}}, [TRACE[1:], f"0{TRACE[1:]}"]),
     "Sentry": ({"headers": {"headers": {"sentry-trace": f"{TRACE}-{SPAN}-1"}}}, [TRACE]),
     "Datadog": ({"headers": {"headers": {"x-datadog-trace-id": DATADOG}}}, [DATADOG]),
+    "Datadog with 128 bits": (
+        {"headers": {"x-datadog-trace-id": DATADOG, "x-datadog-tags": f"_dd.p.dm=-0,_dd.p.tid={DATADOG_128[:16]}"}},
+        [DATADOG, DATADOG_128, DATADOG_128.upper(), f"{int(DATADOG):032x}"],
+    ),
     "Datadog in SQS": ({"headers": {"_datadog": json.dumps({"x-datadog-trace-id": DATADOG, "a": "1"})}}, [DATADOG]),
     "X-Ray": (
         {"properties": {"AWSTraceHeader": f"Root={XRAY};Parent={SPAN};Sampled=1"}},
@@ -78,6 +85,35 @@ def test_request_id_of_a_reported_task_is_found_in_every_interface(page):
     assert list_ids(page, q=REQUEST) == [letter.pk]
     assert str(letter.pk) in APIClient("Viewers").get("letters/", q=REQUEST).text
     assert list_ids(page, q=REQUEST, source="inbox") == []
+
+
+def test_request_id_finds_the_letters_of_a_message_and_of_those_that_it_sent(page, handlers):
+    @handles("test.Pay", atomic=False)
+    def pay(message):
+        if message.payload:
+            send("test.Pay", message.payload - 1)
+        raise Terminal("declined")
+
+    send("test.Pay", 2, headers={"correlation-id": REQUEST})
+    send("test.Pay", 1)
+    testing.drain()
+    search.update_index()
+
+    assert len(list_ids(page, q=REQUEST)) == 3
+
+
+def test_datadogs_long_trace_id_finds_only_its_own_letter_and_message(page):
+    tags = {"x-datadog-tags": f"_dd.p.tid={DATADOG_128[:16]}"}
+    own, other = tags | {"x-datadog-trace-id": DATADOG}, tags | {"x-datadog-trace-id": DATADOG[::-1]}
+    letter, _ = create_with_headers(own), create_with_headers(other)
+    search.update_index()
+
+    assert page.get(reverse("deadletters:search"), {"q": DATADOG_128}).url == letter.get_absolute_url()
+
+    send("test.Pay", 1, headers=own)
+    send("test.Pay", 2, headers=other)
+    (inbox,) = find_messages(DATADOG_128, 10).pages
+    assert len(inbox.rows) == 1
 
 
 def test_id_of_a_message_selects_only_its_own_letter(page):

@@ -9,7 +9,7 @@ from django.contrib.postgres.expressions import ArraySubquery
 from django.db.models import BooleanField, F, Func, OuterRef, Q, QuerySet, Subquery
 
 from deadletters.base.filters.fields import parse_uuid
-from deadletters.contents.payloads.identifiers import normalize_identifier
+from deadletters.contents.payloads.identifiers import parse_search_term
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.search import encode_identifier, fold, get_current_entries
 
@@ -41,8 +41,7 @@ def can_use_index(term: str) -> bool:
 
 def get_needles(term: str) -> list[str]:
     """Return the texts of which an entry must contain one. A UUID is searched for only as an identifier."""
-    identifier = normalize_identifier(term)
-    words = [encode_identifier(identifier)] if identifier else []
+    words = [encode_identifier(identifier) for identifier in parse_search_term(term)]
     return words if words and parse_uuid(term) else [fold(term), *words]
 
 

@@ -95,16 +95,16 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
     return _run(search, source, messages, limit, conf().page_timeout_seconds)
 
 
-def find_by_identifier(source: str, messages: QuerySet[Any], identifier: str, *, limit: int) -> Matches:
-    """Return up to `limit` messages whose headers have a normalized identifier, within SECTION_TIMEOUT_SECONDS."""
-    pattern = _build_pattern(identifier)
+def find_by_identifier(source: str, messages: QuerySet[Any], identifiers: list[str], *, limit: int) -> Matches:
+    """Return up to `limit` messages with any of the normalized identifiers, within SECTION_TIMEOUT_SECONDS."""
+    pattern = "|".join(map(_build_pattern, identifiers))
     is_stored = Q(IRegex(Cast("metadata", TextField()), pattern))
     names = _select_names("metadata", f'@.value like_regex {json.dumps(pattern)} flag "i"')
 
     def has_identifier(body: MaskedBody) -> bool:
-        return identifier in find_identifiers(body.metadata)
+        return not set(identifiers).isdisjoint(find_identifiers(body.metadata))
 
-    search = _Search(identifier, is_stored, names, has_identifier)
+    search = _Search(identifiers[0], is_stored, names, has_identifier)
     return _run(search, source, messages, limit, conf().section_timeout_seconds)
 
 

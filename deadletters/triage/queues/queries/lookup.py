@@ -6,7 +6,7 @@ from typing import NamedTuple
 from django.db.models import Q
 
 from deadletters.base.filters import parse_uuid
-from deadletters.contents.payloads.identifiers import normalize_identifier
+from deadletters.contents.payloads.identifiers import parse_search_term
 from deadletters.triage.queues.queries import body_search
 from deadletters.triage.queues.queries.messages import MessagePage, get_first_messages, get_queued, match_streams
 from deadletters.triage.queues.queries.pauses import LANE_FIELDS
@@ -33,13 +33,13 @@ class Lookup(NamedTuple):
 def find_messages(text: str, limit: int) -> Lookup:
     """Find up to `limit` messages of each queue by ID, event ID, stream, lane, or an identifier in their headers."""
     sources = [source for source, depth in stats.get_depths().items() if depth]
-    identifier = normalize_identifier(text)
+    identifiers = parse_search_term(text)
     pages, is_timed_out = [], False
     for source in sources:
         # Pages would mask a stream or lane of this name, so a match must not confirm it.
         condition = _match_keys(source, text) if mask_text(text) == text else Q(pk__in=[])
-        if identifier and not get_queued(source).filter(pk=parse_uuid(text)).exists():
-            matches = body_search.find_by_identifier(source, get_queued(source), identifier, limit=limit + 1)
+        if identifiers and not get_queued(source).filter(pk=parse_uuid(text)).exists():
+            matches = body_search.find_by_identifier(source, get_queued(source), identifiers, limit=limit + 1)
             condition |= Q(pk__in=matches.ids)
             is_timed_out |= matches.is_timed_out
         pages.append(get_first_messages(source, condition, limit))
