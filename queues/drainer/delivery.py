@@ -144,9 +144,7 @@ class Delivery:
         is_unconfirmed = is_publish and isinstance(error, PublishUnconfirmed)
         result = self.result(OutcomeKind.UNCONFIRMED if is_unconfirmed else decision.kind)
         result.attempts = attempts
-        result.cause, result.reason, result.delay = decision.cause, decision.reason, decision.delay
-        if result.cause and isinstance(error, ExchangeRefused):
-            result.cause = Cause.TERMINAL  # A policy or a deploy must not give the other subscribers more copies.
+        result.cause, result.reason, result.delay = _get_cause(decision.cause, error), decision.reason, decision.delay
         result.failure = failure = attribution(error)
         if hide := self.hide_secrets:
             result.failure = replace(failure, message=hide(failure.message), trace=hide(failure.trace))
@@ -212,6 +210,11 @@ class Delivery:
             result.cause, result.failure = Cause.WORKER_LOST, Failure(message=WORKER_LOST_MESSAGE)
             result.last_error = self.body.error if self.body else None
         return result
+
+
+def _get_cause(cause: Cause | None, error: BaseException) -> Cause | None:
+    """Make an exchange's last refusal permanent, so that no policy or deploy gives other subscribers more copies."""
+    return Cause.TERMINAL if cause and type(error) is ExchangeRefused else cause
 
 
 @dataclass(slots=True)
