@@ -13,15 +13,14 @@ class DeadLettersConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from deadletters import bootstrap, checks, tasks  # noqa: F401 - registers checks and tasks
+        from deadletters import bootstrap, checks, fixtures, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.alerts.channels import DESTINATION_PREFIX, AlertTransport
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.lifecycle import pauses, sql
-        from deadletters.models import DeadLetter, DeadLetterSubject
         from deadletters.recovery import disabling, pausing
         from queues.core.dead_letters import CONNECTOR_PREFIX
-        from queues.setup import definitions, fixtures, migrating
+        from queues.setup import definitions, migrating
         from queues.transports.routes import RESERVED_PREFIXES
 
         definitions.register(self.label, sql.render_definitions)
@@ -32,7 +31,7 @@ class DeadLettersConfig(AppConfig):
             post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
         pauses.recoveries_returned.connect(pausing.take_back_returned)
         connect_by_default(_open_celery_connector)
-        fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)
+        fixtures.connect_receivers()
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})
 
 

@@ -38,15 +38,17 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
                 group.permissions.add(*(new[name] for name in GROUPS[group.name] if name in new))
 
 
-def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **_: Any) -> None:
-    """Handle `post_migrate`."""
+def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **arguments: Any) -> None:
+    """Handle `post_migrate`. `flush` sends it too, with the command's options but without a plan."""
     from django.contrib.auth.models import Group
 
     has_letters = is_migrated("deadletters", using)
     if has_letters:
         create_default_policies(using, apps)
-        create_default_alert_rules()
         record_settings()
+        # After a flush, the rules' audit entries would take the IDs of a dump's. The next check of alerts adds them.
+        if "plan" in arguments or "interactive" not in arguments:
+            create_default_alert_rules()
     # A router may keep the groups in another database. They are then created when that database is migrated.
     if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
         create_auth_groups(app_config, using)

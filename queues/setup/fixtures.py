@@ -3,10 +3,18 @@
 from typing import Any
 
 from django.db import connections
-from django.db.models import Model
+from django.db.models import Model, UniqueConstraint
 from django.db.models.signals import post_save, pre_save
 
-from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent, WorkRow
+from queues.models import (
+    DeadLetterSubscription,
+    InboxMessage,
+    OutboxMessage,
+    PerspectiveEvent,
+    PerspectiveSubscription,
+    StoredEvent,
+    WorkRow,
+)
 
 
 def connect_receivers() -> None:
@@ -15,6 +23,20 @@ def connect_receivers() -> None:
         post_save.connect(_advance_position, sender=model)
     post_save.connect(_keep_stream_order, sender=StoredEvent)
     suspend_triggers("queues.loading", InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent)
+    replace_defaults(PerspectiveSubscription, DeadLetterSubscription)
+
+
+def replace_defaults(*models: type[Model]) -> None:
+    """Let a fixture's row replace its equivalent, which `migrate` or `flush` has created with another ID."""
+
+    def delete_equivalent(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
+        if raw:
+            (unique,) = (each for each in sender._meta.constraints if isinstance(each, UniqueConstraint))
+            key = {name: getattr(instance, name) for name in unique.fields}
+            sender._base_manager.using(using).filter(**key).exclude(pk=instance.pk).delete()
+
+    for model in models:
+        pre_save.connect(delete_equivalent, sender=model, weak=False)
 
 
 def suspend_triggers(parameter: str, *models: type[Model]) -> None:

@@ -21,6 +21,16 @@ SELECT fingerprint, version, source_table, recovery_status, operator_disposition
           FROM wh_dead_letters) c
  GROUP BY 1, 2, 3, 4, 5, 6 HAVING sum(n) <> 0
 """
+# The roll-up changes both of these tables alike, so a delta cannot correct a difference between them.
+_CORRECT_SOURCES = """
+INSERT INTO deadletters_source_counts AS s (source_table, recovery_status, operator_disposition, n)
+SELECT source_table, recovery_status, operator_disposition, sum(n)
+  FROM (SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_group_counts
+        UNION ALL
+        SELECT source_table, recovery_status, operator_disposition, -n FROM deadletters_source_counts) c
+ GROUP BY 1, 2, 3 HAVING sum(n) <> 0 ORDER BY 1, 2, 3
+ON CONFLICT (source_table, recovery_status, operator_disposition) DO UPDATE SET n = s.n + excluded.n
+"""
 _CORRECT_SUBJECTS = """
 INSERT INTO deadletters_subject_deltas (subject_key, recovery_status, subject_type, subject_id, n, seen_at)
 SELECT subject_key, recovery_status, min(type), min(id), sum(n), max(seen_at)
@@ -49,12 +59,18 @@ def recount() -> int:
     Workers can keep running: each statement compares rows and counts in one snapshot. Trends are history and are
     left unchanged.
     """
+    corrected = correct_counts()
+    rollup.roll_up()
+    return corrected
+
+
+def correct_counts() -> int:
+    """Like `recount`, but leave the corrections to the next roll-up."""
     corrected = 0
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
         cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_recount'))")  # Two would correct twice.
-        for statement in (_CORRECT_GROUPS, _CORRECT_SUBJECTS, _CORRECT_QUEUES):
+        for statement in (_CORRECT_GROUPS, _CORRECT_SOURCES, _CORRECT_SUBJECTS, _CORRECT_QUEUES):
             cursor.execute(statement)
             corrected += cursor.rowcount
-    rollup.roll_up()
     return corrected

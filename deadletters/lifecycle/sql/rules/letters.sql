@@ -27,6 +27,7 @@ $$;
 
 -- Keeps the audit log append-only. TRUNCATE is allowed only as part of wiping the whole application, which Django's
 -- `flush` and TransactionTestCase do in one statement. The table's owner can still disable these triggers.
+-- An UPDATE that changes nothing is allowed, because that is how Django loads a fixture for the second time.
 CREATE FUNCTION deadletters_audit_append_only() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF TG_OP = 'TRUNCATE' AND NOT EXISTS (
@@ -35,6 +36,8 @@ BEGIN
         UNION ALL SELECT FROM wh_dead_letters
     ) THEN
         RETURN NULL;
+    ELSIF TG_OP = 'UPDATE' AND to_jsonb(NEW) = to_jsonb(OLD) THEN
+        RETURN OLD;
     END IF;
     RAISE EXCEPTION '% is append-only', TG_TABLE_NAME USING ERRCODE = 'insufficient_privilege';
 END $$;
