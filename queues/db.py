@@ -7,6 +7,7 @@ from typing import Any
 from uuid import UUID
 from weakref import WeakSet
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connection, connections
 from django.db.backends.utils import CursorWrapper
 
@@ -24,16 +25,30 @@ SELECT set_config(name, value, false)
 _prepared_sessions: WeakSet[Any] = WeakSet()
 
 
+def require_postgresql() -> None:
+    """Raise ImproperlyConfigured if the default database is of another kind, as it may be in a project's tests."""
+    if connection.vendor != "postgresql":
+        raise ImproperlyConfigured(
+            f"The queues need PostgreSQL, but the default database is {connection.display_name}. Use PostgreSQL in "
+            'DATABASES["default"]. In a test, you can instead mock this call, and run handlers with testing.run().'
+        )
+
+
+def _open_cursor() -> CursorWrapper:
+    require_postgresql()
+    return connection.cursor()
+
+
 def execute(sql: str, params: Params = None) -> int:
     """Execute a statement and return the number of rows that it affected."""
-    with connection.cursor() as cursor:
+    with _open_cursor() as cursor:
         cursor.execute(sql, params)
         return int(cursor.rowcount)
 
 
 def fetch_all(sql: str, params: Params = None) -> list[Row]:
     """Execute a query and return its rows as named tuples. See `read_rows`."""
-    with connection.cursor() as cursor:
+    with _open_cursor() as cursor:
         cursor.execute(sql, params)
         return read_rows(cursor)
 
@@ -64,7 +79,7 @@ def as_dict(row: Row, *, without: str) -> dict[str, Any]:
 
 def fetch_value(sql: str, params: Params = None) -> Any:
     """Execute a query and return the first column of its first row, or None if there is no row."""
-    with connection.cursor() as cursor:
+    with _open_cursor() as cursor:
         cursor.execute(sql, params)
         row = cursor.fetchone()
     return row[0] if row else None

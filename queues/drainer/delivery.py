@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -34,6 +35,9 @@ from queues.store.claims import ClaimedMessage, Lease
 WORKER_LOST_MESSAGE = "The worker process exited while it was handling this message."
 MAX_REFUNDS = 3
 """Interrupted attempts that are refunded before the message is suspected of causing the interruptions."""
+
+failure_observer: ContextVar[Callable[["Result", Failure], None] | None] = ContextVar("failure_observer", default=None)
+"""Set by `testing.drain`, to receive each failed result with its masked error."""
 
 
 @dataclass(slots=True, eq=False)
@@ -225,6 +229,7 @@ class Result:
         attempts: The new value of the row's `attempts` column.
         cause: Why the message is dead-lettered, or None if it is not.
         failure: The error to store. None keeps the error of an earlier attempt.
+        exception: The exception behind `failure`. It is kept only in tests, because its frames can hold much memory.
         last_error: For a lost worker, the last error that an earlier attempt reported.
         delay: Time until the next attempt. None selects the configured backoff.
         skip_reason: Set if a projection skipped the event instead of applying it.
@@ -242,6 +247,7 @@ class Result:
     cause: Cause | None = None
     reason: FailureReason = FailureReason.UNKNOWN
     failure: Failure | None = None
+    exception: BaseException | None = None
     last_error: str | None = None
     delay: timedelta | None = None
     skip_reason: str | None = None

@@ -18,7 +18,7 @@ from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import counts, dispatch, record, sentry
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
-from queues.drainer.delivery import Delivery, Result
+from queues.drainer.delivery import Delivery, Result, failure_observer
 from queues.drainer.lanes import Job
 from queues.logs import get_logger
 
@@ -207,6 +207,7 @@ class JobRunner:
         self.journal.set_state(delivery.index, State.RUNNING)
         delivery.deadline = max(delivery.deadline or time.monotonic() + self.time_limit, time.monotonic())
         result = delivery.failed(error, classifiers())
+        result.exception = error if failure_observer.get() else None
         if result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
             result.may_be_outage = bool(result.timeout) or self.session.is_broken or is_connection_error(error)
             if self.session.is_broken and not delivery.may_repeat:

@@ -17,7 +17,7 @@ from queues.core.outcomes import OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
 from queues.drainer import sentry
 from queues.drainer.database import is_connection_error
-from queues.drainer.delivery import WORKER_LOST_MESSAGE, Result
+from queues.drainer.delivery import WORKER_LOST_MESSAGE, Result, failure_observer
 from queues.logs import MAX_VALUE_LENGTH, own_logging
 from queues.masking.text import mask_and_truncate, mask_text
 
@@ -28,7 +28,7 @@ _FAILED = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCONFIRMED, O
 
 @dataclass(frozen=True)
 class Report:
-    """A failed attempt and its masked error. Only the last attempt of a message has a trace."""
+    """A failed attempt and its masked error. Outside tests, only the last attempt of a message has a trace."""
 
     result: Result
     failure: Failure
@@ -52,7 +52,7 @@ def _mask_failure(result: Result) -> Failure:
     delivery = result.delivery
     default = WORKER_LOST_MESSAGE if result.kind is OutcomeKind.WORKER_LOST else "No error was recorded."
     failure = result.failure or Failure(message=default)
-    texts = [failure.message, failure.trace if result.cause else ""]
+    texts = [failure.message, failure.trace if result.cause or failure_observer.get() else ""]
     try:
         if result.failure and delivery.may_have_secrets and (store := dead_letter_store()):
             errors = [(delivery.row.message_id, text) for text in texts]
@@ -69,6 +69,8 @@ def _mask_failure(result: Result) -> Failure:
 def send(reports: Iterable[Report]) -> None:
     """Send the reports of results that have been committed."""
     for report in reports:
+        if observe := failure_observer.get():
+            observe(report.result, report.failure)
         scopes = sentry.fork_scopes(report.result.delivery.scopes)
         with own_logging():
             sentry.isolate(partial(_send, report.result, report.failure, scopes), scopes)()

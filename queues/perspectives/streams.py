@@ -13,6 +13,7 @@ from queues.core.messages import Message, MessageMeta, NewMessage, stream_uuid
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import registry
 from queues.core.sources import PERSPECTIVES
+from queues.db import require_postgresql
 from queues.inbox import build_row
 from queues.models import StoredEvent
 from queues.store import events
@@ -103,6 +104,7 @@ def read_stream(stream: str | UUID) -> EventStream:
     stream_id = stream_uuid(stream) if isinstance(stream, str | UUID) else None
     if stream_id is None:
         raise InvalidMessage("the stream must be a name or a UUID")
+    require_postgresql()
     last = StoredEvent.objects.filter(stream_id=stream_id).aggregate(version=Max("version", default=0))
     return EventStream(stream_id=stream_id, version=last["version"])
 

@@ -98,7 +98,10 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
     if connection.vendor != "postgresql":
         # Not an error, because a project may run its own tests on SQLite.
         message = "The default database is not PostgreSQL, so the queues and the dashboard are unavailable."
-        hint = "Use PostgreSQL. In settings for tests that do not use Deadletters, silence this check."
+        hint = (
+            "Use PostgreSQL. In settings for tests that do not use Deadletters, silence this check. "
+            "Give dumpdata the options `--exclude queues --exclude deadletters`."
+        )
         return [checks.Warning(message, hint=hint, id="queues.W002")]
 
     messages: list[CheckMessage] = []
@@ -184,7 +187,7 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
         return [checks.Error(str(exc), hint="See docs/how-to/upgrade.md.", id="queues.E007")]
     applied = MigrationRecorder(connection).applied_migrations()
     if not {app_label for app_label, _name in applied}.issuperset(get_app_labels()):
-        return []  # The first `migrate`, a removal, or tests that skip migrations.
+        return []  # The first `migrate`, or a removal.
     hint = "`migrate` fixes this. It needs the newest installed version, and the role that owns the tables."
     if drift := describe_drift():
         message = f"The database is not ready for this version of Deadletters. {drift}."

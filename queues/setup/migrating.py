@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from django.apps import apps
+from django.conf import settings
 from django.core.management import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -43,6 +44,18 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
         return
     applied = _list_applied(using)
     labels = [label for label in definitions.get_app_labels() if router.allow_migrate(using, label)]
+    if any(map(_is_disabled, labels)) and not any(app_label in labels for app_label, _name in applied):
+        _create_tables(connection, labels, [migration for migration, _is_backwards in plan])
+    else:
+        _extend_plan(connection, labels, applied, plan)
+
+
+def _extend_plan(
+    connection: BaseDatabaseWrapper,
+    labels: Sequence[str],
+    applied: set[tuple[str, str]],
+    plan: Sequence[tuple[Migration, bool]],
+) -> None:
     ours = [(migration, is_backwards) for migration, is_backwards in plan if migration.app_label in labels]
     forwards = [migration for migration, is_backwards in ours if not is_backwards]
     backwards = [migration for migration, is_backwards in ours if is_backwards]
@@ -51,11 +64,11 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
         _reject_unconvertible_data(connection, labels, applied)
     for migration in forwards:
         if migration.initial:
-            _reject_conflicting_tables(connection, migration.app_label)
+            _reject_conflicting_tables(connection, migration.app_label, "Use another database or schema.")
     if forwards and forwards[-1].atomic:
         # The tables and the functions that use them change in one transaction.
         migrated = _get_migrated_apps(
-            using, applied | {(migration.app_label, migration.name) for migration in forwards}
+            connection.alias, applied | {(migration.app_label, migration.name) for migration in forwards}
         )
         install = RunPython(lambda *_: definitions.install(connection, migrated))
         forwards[-1].operations = [*forwards[-1].operations, install]  # type: ignore[misc]
@@ -64,6 +77,34 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
             _plan_removal(connection, [other for other in backwards if other.app_label == migration.app_label])
     for migration, _is_backwards in ours:
         guard(migration)
+
+
+def _is_disabled(app_label: str) -> bool:
+    """Return True if Django skips the app's migrations. Test runners use objects that have only these two methods."""
+    return app_label in settings.MIGRATION_MODULES and settings.MIGRATION_MODULES[app_label] is None
+
+
+def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], plan: Sequence[Migration]) -> None:
+    """Apply all migrations of the apps to a database that has none of their tables.
+
+    Without migrations, Django would create the tables from the models, which cannot describe partitions or identity
+    columns. It skips tables that exist. No existing table is changed, so this need not know if it is run by a test.
+    """
+    remedy = "If this is a test database that was kept, recreate it: pass --create-db, or leave out --keepdb."
+    for label in app_labels:
+        _reject_conflicting_tables(connection, label, remedy)
+    state, recorder = ProjectState(), MigrationRecorder(connection)
+    with transaction.atomic(using=connection.alias):
+        for label in app_labels:
+            for _label, name in sorted(_list_migrations(label)):
+                migration = _import_migration(label, name).Migration(name, label)
+                with connection.schema_editor() as editor:
+                    state = migration.apply(state, editor)
+                for key in [*migration.replaces, (label, name)]:
+                    recorder.record_applied(*key)
+    for migration in plan:
+        if migration.app_label in app_labels:  # Only the later app is disabled, and it needed these tables first.
+            migration.operations = [SeparateDatabaseAndState(state_operations=migration.operations)]  # type: ignore[misc]
 
 
 def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
@@ -100,18 +141,17 @@ def _reject_unconvertible_data(
     """
     for app_label in {app_label for app_label, _name in applied}.intersection(app_labels):
         for _label, name in sorted(_list_migrations(app_label) - applied):
-            module = import_module(f"{apps.get_app_config(app_label).name}.migrations.{name}")
-            if check_data := getattr(module, "check_data", None):
+            if check_data := getattr(_import_migration(app_label, name), "check_data", None):
                 check_data(connection)
 
 
-def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str) -> None:
+def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str, remedy: str) -> None:
     tables = {model._meta.db_table for model in apps.get_app_config(app_label).get_models()}
     if conflicts := tables.intersection(connection.introspection.table_names(include_views=True)):
         raise CommandError(
             f"Database {connection.settings_dict['NAME']!r} already has tables that Deadletters needs to create: "
             f"{', '.join(sorted(conflicts))}. They may belong to another messaging library, such as Whizbang. "
-            "Nothing was changed. Use another database or schema."
+            f"Nothing was changed. {remedy}"
         )
 
 
@@ -252,7 +292,7 @@ def _join(names: Iterable[str], limit: int = 5) -> str:
 def is_migrated(app_label: str, using: str) -> bool:
     """Return True if `using` is the default database and has exactly the migrations of this version of the app.
 
-    `post_migrate` is also sent for other databases, after migrating backwards, and by tests that skip migrations.
+    `post_migrate` is also sent for other databases, and after migrating backwards.
     """
     connection = connections[using]
     return (
@@ -293,12 +333,16 @@ def _list_applied(using: str) -> set[tuple[str, str]]:
 def _load_baselines() -> dict[tuple[str, str], set[tuple[str, str]]]:
     """Map the squashed migration of each of our apps to the migrations of version 0.3.0 that it replaces."""
     return {
-        (app_label, name): set(import_module(f"{app.name}.migrations.{name}").Migration.replaces)
+        (app_label, name): set(_import_migration(app_label, name).Migration.replaces)
         for app in apps.get_app_configs()
         if app.name.partition(".")[0] in APP_LABELS
         for app_label, name in _list_migrations(app.label)
         if name.startswith("0001_squashed")
     }
+
+
+def _import_migration(app_label: str, name: str) -> Any:
+    return import_module(f"{apps.get_app_config(app_label).name}.migrations.{name}")
 
 
 def _list_migrations(app_label: str) -> set[tuple[str, str]]:

@@ -23,6 +23,7 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import decode_payload, encode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
+from queues.testing.flows import Failed as Failed
 from queues.testing.flows import FlowReport as FlowReport
 from queues.testing.flows import Published as Published
 from queues.testing.flows import drain as drain

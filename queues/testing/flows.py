@@ -1,17 +1,22 @@
 """Run a flow of messages through the queues in a test. Projects import these names from `queues.testing`."""
 
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, NamedTuple
 
 from django.db.models import F, Min, OuterRef, QuerySet, Subquery
 
+from deadletters.common.failures.failure import Failure
 from queues.conf import conf
 from queues.core.payloads import decode_payload
 from queues.core.registry import registry
 from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.db import require_postgresql
 from queues.drainer import DrainReport, drain_inline
+from queues.drainer.delivery import Result, failure_observer
 from queues.models import InboxMessage, OutboxMessage, Perspective, PerspectiveEvent, Stage, StoredEvent
 from queues.perspectives.missing import load_subscribed_types
 from queues.store.controls import database_now
@@ -39,16 +44,33 @@ class Published:
     stream: str | None = None
 
 
+@dataclass(frozen=True, kw_only=True)
+class Failed:
+    """A failed attempt.
+
+    Attributes:
+        type: The type of the message or event.
+        exception: The exception that was raised. None if no code was called, as for an unreadable payload.
+        error: The error and its traceback as text, with secrets masked.
+    """
+
+    type: str
+    exception: BaseException | None = field(repr=False)
+    error: str
+
+
 @dataclass
 class FlowReport(DrainReport):
     """The results of `drain`. Its `counts` are the deliveries by outcome, such as `{"success": 2, "failure": 1}`.
 
     Attributes:
+        failures: The failed attempts, in order.
         published: The messages that would have been published, in the order of delivery.
         unhandled: The types of queued messages without a handler or a route, and of events that their perspective
             does not apply, or cannot apply because it is waiting to catch up.
     """
 
+    failures: list[Failed] = field(default_factory=list)
     published: list[Published] = field(default_factory=list)
     unhandled: set[str] = field(default_factory=set)
 
@@ -56,8 +78,11 @@ class FlowReport(DrainReport):
 def drain(source: str | None = None, *, skip_delays: bool = False, max_deliveries: int = 1000) -> FlowReport:
     """Deliver messages until none is due, on the test's thread and inside its transaction, if it has one.
 
-    Errors of handlers are recorded as they are in production, not raised. Outbox messages are collected in the report
-    instead of being published, unless they are routed to the inbox. No wake-ups are sent.
+    Errors of handlers are recorded as they are in production, not raised. They are also written to standard error,
+    which pytest shows if the test fails, whichever assertion fails and however logging is configured.
+
+    Outbox messages are collected in the report instead of being published, unless they are routed to the inbox. No
+    wake-ups are sent.
 
     Args:
         source: "wh_inbox", "wh_outbox" or "wh_perspective_events". By default, all three.
@@ -67,10 +92,12 @@ def drain(source: str | None = None, *, skip_delays: bool = False, max_deliverie
     Raises:
         AssertionError: The flow is endless, or a handler exceeded its time limit. A sync handler is not interrupted.
         ValueError: The source is unknown.
+        ImproperlyConfigured: The default database is not PostgreSQL.
     """
+    require_postgresql()
     sources = SOURCES if source is None else (source,)
     report = FlowReport()
-    with wakeups.suppressed(), routes.diverted_to(_CollectingTransport(report.published)):
+    with wakeups.suppressed(), routes.diverted_to(_CollectingTransport(report.published)), _collect_failures(report):
         while True:  # Each round uses up a delay, and only deliveries create new ones.
             started_at = database_now()
             results = drain_inline(*sources, limit=max_deliveries - report.messages)
@@ -89,6 +116,24 @@ def drain(source: str | None = None, *, skip_delays: bool = False, max_deliverie
             if not skip_delays or not _skip_next_delay(backlogs, after=started_at):
                 report.unhandled = {backlog.type for backlog in backlogs if not backlog.is_handled}
                 return report
+
+
+@contextmanager
+def _collect_failures(report: FlowReport) -> Iterator[None]:
+    """Add failed attempts to the report. Afterwards, write each distinct one and the unhandled types to stderr."""
+
+    def add(result: Result, failure: Failure) -> None:
+        message_type = result.delivery.event_type or result.delivery.row.message_type
+        report.failures.append(Failed(type=message_type, exception=result.exception, error=failure.text))
+
+    token = failure_observer.set(add)
+    try:
+        yield
+    finally:
+        failure_observer.reset(token)
+        lines = [f"{failed.type} failed: {failed.error}\n" for failed in report.failures]
+        lines += [f"{name} is still queued, because nothing handles it.\n" for name in sorted(report.unhandled)]
+        sys.stderr.writelines(dict.fromkeys(lines))
 
 
 @dataclass
