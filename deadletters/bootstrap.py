@@ -47,7 +47,8 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
         create_default_policies(using, apps)
         record_settings()
         # After a flush, the rules' audit entries would take the IDs of a dump's. The next check of alerts adds them.
-        if "plan" in arguments or "interactive" not in arguments:
+        is_flush = "interactive" in arguments and "plan" not in arguments
+        if not is_flush:
             create_default_alert_rules()
     # A router may keep the groups in another database. They are then created when that database is migrated.
     if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):

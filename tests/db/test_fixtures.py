@@ -1,5 +1,7 @@
 """`dumpdata`, `flush` and `loaddata` on a database that has been in use."""
 
+import json
+
 import pytest
 from django.contrib.auth.models import Group
 from django.contrib.contenttypes.models import ContentType
@@ -18,6 +20,7 @@ from deadletters.models import (
     RecoveryPolicy,
     RecoveryStatus,
     SourceCount,
+    SourceLimit,
 )
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.groups.rollup import roll_up
@@ -99,6 +102,32 @@ def test_dump_can_be_loaded_after_a_flush_and_again(dump, options):
     assert Group.objects.get(user__username="olga").name == "Deadletters Operators"
     assert testing.drain().counts == {"success": 1}
     record(actor=Actor(name="ann"), action="release", reason="New entries get new IDs")
+
+
+def load_group(path, pk, **fields):
+    path.write_text(json.dumps([{"model": "auth.group", "pk": pk, "fields": fields}]))
+    call_command("loaddata", path)
+
+
+@pytest.mark.parametrize("fields", [{}, {"permissions": []}])
+def test_group_of_the_host_does_not_take_over_a_default_group_with_its_id(tmp_path, fields):
+    leads = Group.objects.get(name="Deadletters Leads")
+    permissions = set(leads.permissions.all())
+
+    load_group(tmp_path / "groups.json", leads.pk, name="Editors", **fields)
+
+    assert not Group.objects.get(pk=leads.pk, name="Editors").permissions.exists()
+    assert set(Group.objects.get(name="Deadletters Leads").permissions.all()) == permissions
+
+
+def test_group_of_the_host_is_refused_if_the_default_group_with_its_id_is_in_use(tmp_path):
+    SourceLimit.objects.create(auth_group_id=Group.objects.get(name="Deadletters Leads").pk)
+
+    for name in ("Deadletters Operators", "Deadletters Leads"):
+        with pytest.raises(CommandError, match="--natural-primary"):
+            load_group(tmp_path / "groups.json", Group.objects.get(name=name).pk, name="Editors")
+
+    assert not Group.objects.filter(name="Editors").exists()
 
 
 def test_renumbered_content_types_are_refused_with_the_remedy(dump):
