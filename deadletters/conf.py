@@ -119,7 +119,7 @@ class Conf:
 
     @property
     def title_prefix(self) -> str:
-        """The text that starts the title of a page or a notification, such as "[production] "."""
+        """The text that starts a page's title, a notification or a prompt, such as "[production] "."""
         return f"[{self.environment}] " if self.environment else ""
 
 

@@ -14,6 +14,7 @@ from django.core.management.base import CommandError, OutputWrapper
 
 from deadletters.common.json_text import dump_json
 from deadletters.common.text import escape_controls
+from deadletters.conf import conf
 from deadletters.reports.released import RELEASED
 from deadletters.triage.letters.queries.released import ReleasedMessages
 
@@ -76,6 +77,7 @@ class Context:
         """Ask for confirmation unless `--yes` was given. Raises CommandError if it is declined or impossible."""
         if self.options.yes:
             return
+        question = conf().title_prefix + question
         if not sys.stdin.isatty():
             raise UsageError(f"{question} Pass --yes to confirm.")
         self.write_message(f"{question} [y/N]")
