@@ -25,7 +25,7 @@ from deadletters.base.display.sections import load_section
 from deadletters.base.permissions import VIEW
 from deadletters.contents.subjects.queries import Unfinished, count_unfinished
 from deadletters.shortcuts import get_subject_url
-from queues.masking.text import mask_subject
+from queues.masking.text import MASK, mask_subject
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]
@@ -44,7 +44,7 @@ class FailuresMixin(_Admin):
 
     Attributes:
         subject_type: The type of the objects' subjects, such as "order". Defaults to the model's name in lower case.
-        subject_id_field: The field that has the subject's ID.
+        subject_id_field: The field that has the subject's ID. Both must match what handlers pass to `Subject`.
     """
 
     subject_type = ""
@@ -60,9 +60,13 @@ class FailuresMixin(_Admin):
         if _get_id_field(self) is None:
             message = f"subject_id_field is {self.subject_id_field!r}, which is not a column of {self.opts.label}."
             errors.append(checks.Error(message, obj=type(self), id="deadletters.E008"))
+        if mask_subject(self.subject_type, "") == MASK:
+            message = f"The subject type {self.subject_type!r} stands for a secret, so its IDs would be masked."
+            hint = "Use another name in subject_type and in your handlers."
+            errors.append(checks.Error(message, hint=hint, obj=type(self), id="deadletters.E009"))
         return errors
 
-    # The column and the field are added last, so that the project's own lists of columns and fields need no change.
+    # These two change the finished page, because many admins list their columns and fields without calling super().
 
     def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
         changelist = super().get_changelist_instance(request)
@@ -77,7 +81,11 @@ class FailuresMixin(_Admin):
         obj, form = context.get("original"), context["adminform"]
         if obj is not None and request.user.has_perm(VIEW):
             field = _build_column(self, lambda: [obj], is_list=False)
-            (heading, options), *others = form.fieldsets or [(None, {"fields": []})]
+            # Some themes turn each fieldset into a tab, so the field joins the first one, unless that may be collapsed.
+            fieldsets = list(form.fieldsets)
+            if not fieldsets or fieldsets[0][1].get("classes"):
+                fieldsets.insert(0, (None, {"fields": []}))
+            (heading, options), *others = fieldsets
             form.fieldsets = [(heading, {**options, "fields": [field, *options["fields"]]}), *others]
             form.readonly_fields = [*form.readonly_fields, field]
         return super().render_change_form(request, context, *args, **kwargs)
@@ -89,10 +97,11 @@ def get_admin_url(request: HttpRequest, subject_type: str, subject_id: str) -> s
         return ""
     for model_admin in list(_model_admins):
         field, opts, site = _get_id_field(model_admin), model_admin.opts, model_admin.admin_site
-        # A field that is not unique, such as a payment's order, names another model's object.
-        if model_admin.subject_type != subject_type or not (field and field.unique) or not site.has_permission(request):
+        if model_admin.subject_type != subject_type or field is None:
             continue
-        if model_admin.has_view_or_change_permission(request):
+        # Any other field, such as a payment's order, names an object of another model.
+        is_own_id = model_admin.subject_id_field == "pk" or (field.unique and not field.is_relation)
+        if is_own_id and site.has_permission(request) and model_admin.has_view_or_change_permission(request):
             prefix = f"{site.name}:{opts.app_label}_{opts.model_name}"
             with suppress(NoReverseMatch):  # This site is not served here.
                 if field.primary_key:
@@ -122,8 +131,7 @@ def _build_column(
 
     @cache
     def load_counts() -> Mapping[str, Unfinished]:
-        # The count of a masked ID would confirm it.
-        ids = [pk for pk in map(get_id, list_objects()) if pk is not None and mask_subject(subject_type, pk) == pk]
+        ids = [subject_id for subject_id in map(get_id, list_objects()) if subject_id is not None]
         return load_section("failures of objects", lambda: _read_counts(subject_type, ids)).value or {}
 
     @admin.display(description=_("Failures"))
@@ -131,6 +139,8 @@ def _build_column(
         subject_id, url = get_id(obj), ""
         if subject_id is None:
             return model_admin.get_empty_value_display()
+        if mask_subject(subject_type, subject_id) != subject_id:  # Its count would tell that letters have this secret.
+            return str(_("Hidden, because the ID looks like a secret"))
         with suppress(NoReverseMatch):  # The dashboard is served elsewhere.
             url = get_subject_url(subject_type, subject_id)
         context = {"unfinished": load_counts().get(subject_id), "url": url, "is_list": is_list}

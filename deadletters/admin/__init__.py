@@ -12,11 +12,15 @@ __all__ = ["alerts", "groups", "letters", "policies", "register_models", "rights
 
 
 def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]] | None" = None) -> None:
-    """Add the admin pages of `deadletters` and `queues` to an admin site, in place of any that it has for them.
+    """Add the admin pages of `deadletters` and `queues` to an admin site.
 
     Args:
         site: A project's own site, or the default site.
-        base: The `ModelAdmin` class of a theme, from which each page then inherits too.
+        base: The `ModelAdmin` class of a theme, from which each page then inherits too. These pages replace any that
+            the site already has for our models.
+
+    Raises:
+        AlreadyRegistered: There is no `base`, and the site already has one of the models.
     """
     for label in ("deadletters", "queues"):
         for model in apps.get_app_config(label).get_models():
@@ -25,6 +29,6 @@ def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]]
             model_admin = type(admin.site.get_model_admin(model))
             if base and not issubclass(model_admin, base):
                 model_admin = type(model_admin.__name__, (model_admin, base), {"__module__": model_admin.__module__})
-            if site.is_registered(model):
+            if base and site.is_registered(model):
                 site.unregister(model)
             site.register(model, model_admin)

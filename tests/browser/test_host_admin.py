@@ -18,6 +18,18 @@ from django.db import models
 
 class Order(models.Model):
     number = models.CharField(max_length=10, unique=True)
+
+class Payment(models.Model):
+    order = models.OneToOneField(Order, models.CASCADE, to_field="number")
+"""
+PAYMENT_ADMIN = """
+from django.contrib import admin
+from deadletters.admin_mixins import FailuresMixin
+from shop.models import Payment
+
+@admin.register(Payment)
+class PaymentAdmin(FailuresMixin, admin.ModelAdmin):
+    subject_type, subject_id_field = "order", "order"
 """
 HANDLERS = """
 import os
@@ -41,7 +53,8 @@ def shop(request, tmp_path, migrated_database):
     with create_host_project(tmp_path, template=migrated_database) as host:
         host.append("shop/models.py", MODELS)
         host.append("shop/handlers.py", HANDLERS)
-        order_admin = read_guide_block("Show failures", "admin.md")
+        host.append("shop/admin.py", PAYMENT_ADMIN)  # It is registered first, but is not where an order links back to.
+        order_admin = read_guide_block("Show failures", "admin.md").replace('"pk"', '"number"')
         if request.param == "unfold":
             host.append("mysite/settings.py", "INSTALLED_APPS = ['unfold', *INSTALLED_APPS]")
             host.append("shop/admin.py", read_guide_block("Theme", "admin.md"))
@@ -89,7 +102,7 @@ def test_failed_order_is_found_from_its_admin_annotated_and_recovered(shop, page
     recovered = [(RecoveryStatus.RECOVERED,)]
     eventually(lambda: shop.query("SELECT recovery_status FROM wh_dead_letters") == recovered, "it is recovered")
     page.goto("/admin/shop/order/2/change/")
-    page.get_by_role("link", name="None unfinished").click()
+    page.get_by_role("link", name="No unfinished work").click()
     with page.expect_popup() as popup:
         page.get_by_role("link", name="Open order").click()
     expect(popup.value.locator("#result_list tbody a")).to_have_text("Order object (2)")

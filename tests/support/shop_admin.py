@@ -32,7 +32,7 @@ class CustomerAdmin(FailuresMixin, admin.ModelAdmin):
 @admin.register(Group, site=site)
 class GroupAdmin(FailuresMixin, admin.ModelAdmin):
     subject_id_field = "name"
-    fields = ("name",)
+    fieldsets = (("Name", {"fields": ("name",), "classes": ("collapse",)}),)
 
 
 urlpatterns = [path("shop/", site.urls), *dashboard_patterns]

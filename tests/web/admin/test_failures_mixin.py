@@ -79,7 +79,7 @@ def test_column_counts_unfinished_letters_and_retrying_messages(clerk, customer)
 def test_first_failed_attempt_shows_on_the_objects_page(clerk, handlers):
     user = User.objects.create(username="ada")
     url = f"{LIST_URL}{user.pk}/change/"
-    assert get_text(clerk.get(url), ".deadletters-failures") == "None unfinished"
+    assert get_text(clerk.get(url), ".deadletters-failures") == "No unfinished work"
 
     @handles("shop.Welcome")
     def welcome(message):
@@ -152,10 +152,10 @@ def test_masked_id_is_neither_counted_nor_linked(clerk):
     group = Group.objects.create(name=f"password={secrets.token_hex(8)}")
     create_letter(subjects=[("group", group.name)])
 
-    link = select_one(clerk.get(f"/shop/auth/group/{group.pk}/change/"), ".deadletters-failures")
+    field = select_one(clerk.get(f"/shop/auth/group/{group.pk}/change/"), ".field-failures .readonly")
 
-    assert get_text(link) == "Unknown"
-    assert not link.has_attr("href")
+    assert get_text(field).startswith("Hidden")
+    assert get_links(field) == []
     assert get_subject_url("group", group.name) == ""
 
 
@@ -193,6 +193,20 @@ def test_subject_links_setting_takes_precedence(clerk, customer, settings):
 
     assert f"https://crm.test/{customer.pk}" in links
     assert f"{LIST_URL}{customer.pk}/change/" not in links
+
+
+def test_field_is_not_put_into_a_collapsed_fieldset(clerk):
+    response = clerk.get(f"/shop/auth/group/{Group.objects.first().pk}/change/")
+
+    assert select(response, "details .field-name")
+    assert select(response, ".field-failures")
+    assert not select(response, "details .field-failures")
+
+
+def test_subject_type_must_not_stand_for_a_secret():
+    model_admin = type("BadAdmin", (FailuresMixin, admin.ModelAdmin), {"subject_type": "authorization"})
+
+    assert [error.id for error in model_admin(Group, shop_admin.site).check()] == ["deadletters.E009"]
 
 
 @pytest.mark.parametrize("name", ["nmae", "permissions", "user"])
