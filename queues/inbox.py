@@ -22,8 +22,8 @@ from queues.workers import wakeups
 
 MAX_REQUEST_ID_LENGTH = 500
 # Inheriting stops short of the limits of a receiving inbox and of AMQP, because transports add headers too.
-INHERIT_UP_TO_HEADERS = MAX_HEADERS - 10
-INHERIT_UP_TO_BYTES = 64_000
+MAX_HEADERS_WITH_IDS = MAX_HEADERS - 10
+MAX_HEADER_BYTES_WITH_IDS = 64_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -141,7 +141,7 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
 def _add_request_ids(own_headers: dict[str, str]) -> dict[str, str]:
     """Add the request IDs of the message that is being handled, unless they are already set, secret or do not fit."""
     headers = own_headers
-    for name, value in (calling.handled_headers.get() or {}).items():
+    for name, value in (calling.current_headers.get() or {}).items():
         if not is_request_id(name) or name.lower() in map(str.lower, headers):
             continue
         text = str(value) if type(value) is int else value
@@ -149,6 +149,6 @@ def _add_request_ids(own_headers: dict[str, str]) -> dict[str, str]:
             continue
         extended = {**headers, name: text}
         size = sum(len((key + item).encode()) for key, item in extended.items())
-        if len(extended) <= INHERIT_UP_TO_HEADERS and size <= INHERIT_UP_TO_BYTES:
+        if len(extended) <= MAX_HEADERS_WITH_IDS and size <= MAX_HEADER_BYTES_WITH_IDS:
             headers = extended
     return headers

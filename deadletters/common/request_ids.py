@@ -15,7 +15,7 @@ TRACE_FORMATS = {
 }
 """Where each propagation format has the trace ID, by header name and in order of preference."""
 
-_ID_HEADER = re.compile(r"(?:x[-_]|ce[-_])?(?:request|correlation|trace)[-_]?id")
+_ID_HEADER = re.compile(r"(?:x-amzn-|x[-_]|ce[-_])?(?:request|correlation|trace)[-_]?id|x-cloud-trace-context")
 
 
 def is_request_id(name: str) -> bool:

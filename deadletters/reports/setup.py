@@ -51,7 +51,7 @@ def get_setup(now: datetime) -> Setup:
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
     has_channel = bool(conf().alert_channels)
-    is_standalone = apps.is_installed("deadletters.standalone.accounts")  # It has no code to put a handler in.
+    is_standalone = apps.is_installed("deadletters.standalone.accounts")  # Its users have no app for a handler.
     return Setup(
         is_established=is_established,
         uses_client=is_standalone or any(map(has_workers, load_all_connectors().values())),

@@ -16,17 +16,17 @@ from queues.core.messages import Message
 deadline: ContextVar[float | None] = ContextVar("deadline", default=None)
 """The `time.monotonic()` value at which `call` cancels a coroutine, or None for no time limit."""
 
-handled_headers: ContextVar[Mapping[str, object] | None] = ContextVar("handled_headers", default=None)
+current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_headers", default=None)
 """The headers of the message that is being handled. New messages inherit the request IDs among them."""
 
 
 def call_with_message(function: Callable[..., object], message: Message | DeadLetter) -> object:
-    """Call a handler, a projection or a hook like `call`, with `handled_headers` set."""
-    token = handled_headers.set(get_headers(message))
+    """Call a handler, a projection or a hook like `call`, with `current_headers` set."""
+    token = current_headers.set(get_headers(message))
     try:
         return call(function, message)
     finally:
-        handled_headers.reset(token)
+        current_headers.reset(token)
 
 
 def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:

@@ -54,7 +54,7 @@ class Delivery:
         may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
         event_type: The type of a perspective's event, once its body has been read.
-        headers: The headers of the message, or of a hook's letter, until its handler starts.
+        headers: The headers of the message, or of a hook's letter. Cleared when the handler starts, to save memory.
         hide_secrets: For a hook, hides the secrets of its letter. Nothing could find those in the hook's own message.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.

@@ -235,7 +235,7 @@ class JobRunner:
         headers, delivery.headers = delivery.headers, None
         if self.job.claim.lane.is_atomic and not self.session.is_nested:
             # Callbacks run in order, so in a batch too, those of this handler see the headers of its own message.
-            transaction.on_commit(partial(calling.handled_headers.set, headers))
+            transaction.on_commit(partial(calling.current_headers.set, headers))
         delivery.started_at = time.time()
         delivery.deadline = deadline = time.monotonic() + self.time_limit
         # Context variables that the handler sets, such as the active language, must not reach the next message.

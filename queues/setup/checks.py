@@ -100,7 +100,7 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
         message = "The default database is not PostgreSQL, so the queues and the dashboard are unavailable."
         hint = (
             "Use PostgreSQL. In settings for tests that do not use Deadletters, silence this check. "
-            "Give dumpdata the options `--exclude queues --exclude deadletters`."
+            "The tables do not exist, so give dumpdata the options `--exclude queues --exclude deadletters`."
         )
         return [checks.Warning(message, hint=hint, id="queues.W002")]
 

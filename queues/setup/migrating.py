@@ -80,7 +80,8 @@ def _extend_plan(
 
 
 def _is_disabled(app_label: str) -> bool:
-    """Return True if Django skips the app's migrations. Test runners use objects that have only these two methods."""
+    """Return True if Django skips the app's migrations."""
+    # pytest-django replaces this dictionary with an object that has no get().
     return app_label in settings.MIGRATION_MODULES and settings.MIGRATION_MODULES[app_label] is None
 
 
@@ -88,7 +89,7 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
     """Apply all migrations of the apps to a database that has none of their tables.
 
     Without migrations, Django would create the tables from the models, which cannot describe partitions or identity
-    columns. It skips tables that exist. No existing table is changed, so this need not know if it is run by a test.
+    columns. It skips tables that exist. This changes no existing table, so it is safe outside tests too.
     """
     remedy = "If this is a test database that was kept, recreate it: pass --create-db, or leave out --keepdb."
     for label in app_labels:
@@ -103,7 +104,7 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
                 for key in [*migration.replaces, (label, name)]:
                     recorder.record_applied(*key)
     for migration in plan:
-        if migration.app_label in app_labels:  # Only the later app is disabled, and it needed these tables first.
+        if migration.app_label in app_labels:  # Django still plans `queues` if only `deadletters` is disabled.
             migration.operations = [SeparateDatabaseAndState(state_operations=migration.operations)]  # type: ignore[misc]
 
 

@@ -89,8 +89,9 @@ def test_id_passes_through_the_outbox_a_projection_a_hook_and_a_recovery(configu
         {"ce-correlationid": "a1", "x-correlation-id": "b2", "request-id": "c3"},
         {"traceparent": f"00-{token_hex(16)}-{token_hex(8)}-01", "x-datadog-trace-id": "7277407061855694839"},
         {"sentry-trace": f"{token_hex(16)}-{token_hex(8)}-1", "X-B3-TraceId": token_hex(16)},
+        {"x-amzn-RequestId": str(uuid4()), "X-Cloud-Trace-Context": f"{token_hex(16)}/1;o=1"},
     ],
-    ids=["request", "other spellings", "W3C and Datadog", "Sentry and B3"],
+    ids=["request", "other spellings", "W3C and Datadog", "Sentry and B3", "AWS and Google"],
 )
 def test_only_request_ids_follow(headers):
     others = dict.fromkeys(["authorization", "cookie", "baggage", "ce-id", "tenant", "request-id-signature"], "a1")
