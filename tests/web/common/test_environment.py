@@ -51,7 +51,7 @@ def test_dashboard_pages_name_the_environment(root, client):
 
 @pytest.mark.usefixtures("environment")
 def test_fragment_keeps_the_name_in_the_title(root):
-    response = root.get(reverse("deadletters:letter_list"), headers={"HX-Request": "true"})
+    response = root.get(reverse("deadletters:group_list"), headers={"HX-Request": "true"})
 
     assert get_text(response, "title").startswith(f"[{NAME}] ")
 
