@@ -61,7 +61,7 @@ urlpatterns = [
     path("search", search.search, name="search"),
     # Dead letters
     path("letters/", listing.letter_list, name="letter_list"),
-    path("letters/newer", listing.new_count, name="letter_new_count"),
+    path("letters/newer", listing.poll, name="letter_list_poll"),
     path("letters/many", bulk.confirm, name="bulk_confirm"),
     path("letters/many/do", bulk.apply, name="bulk_apply"),
     path("letters/suggest", autocomplete.suggest, name="search_autocomplete"),
@@ -74,7 +74,6 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/export.json", exports.letter, name="letter_export"),
     path("letters/<uuid:dead_letter_id>/payload", exports.payload, name="payload_download"),
     path("letters/<uuid:dead_letter_id>/", detail.detail, name="letter_detail"),
-    path("letters/<uuid:dead_letter_id>/row", rows.poll_row, name="letter_row"),
     path("letters/<uuid:dead_letter_id>/act", rows.row_action, name="letter_row_action"),
     path("letters/<uuid:dead_letter_id>/live", detail.poll, name="letter_status"),
     path("letters/<uuid:dead_letter_id>/recover", letter_actions.recover, name="letter_recover"),

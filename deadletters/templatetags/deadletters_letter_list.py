@@ -57,9 +57,9 @@ class _Status(NamedTuple):
 def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[dict[str, Any]]:
     """Return the masked values that `letters/_rows.html` shows. Those that rows have in common are computed once."""
     user, now, filters = context["request"].user, context["now"], context.get("filters")
-    message, show_actions = context.get("row_message"), context.get("show_actions")
+    message = context.get("row_message")
     query = f"?{urlencode({'in': filters.query()})}" if filters else ""
-    detail_url, action_url, poll_url = map(_reverse_for_any_id, ("letter_detail", "letter_row_action", "letter_row"))
+    detail_url, action_url = map(_reverse_for_any_id, ("letter_detail", "letter_row_action"))
     get_name = cache(lambda text: escape(display_name(text)))
     get_route = cache(_describe_route)
     triage: dict[object, dict[str, Any]] = {}
@@ -69,14 +69,12 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
         letter_id, version = str(letter.pk), str(letter.row_version)
         if (key := _get_triage_key(letter)) not in triage:
             triage[key] = _describe_triage(letter, user)
-        is_polled = letter.recovery_status == RecoveryStatus.RECOVERING and show_actions
         described.append(
             {
                 "id": escape(letter_id),  # Once, rather than at each use.
                 "version": version,
                 "url": detail_url(letter_id) + query,
                 "action_url": escape(action_url(letter_id)),
-                "poll_url": f"{poll_url(letter_id)}?row_version={version}" if is_polled else "",
                 "error": get_name(without_module(letter.error_line)) if letter.error_line else _("No error message"),
                 "type": get_name(letter.message_type),
                 "reason": failure_label(letter),

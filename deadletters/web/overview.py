@@ -18,6 +18,7 @@ from deadletters.base.rights import get_allowed_sources
 from deadletters.models import DeadLetter
 from deadletters.reports import backlog
 from deadletters.reports import overview as queries
+from deadletters.reports.changes import get_letters_state
 from deadletters.reports.setup import get_setup
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
@@ -26,6 +27,7 @@ from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
+from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
 from queues.upkeep import stats
@@ -123,6 +125,9 @@ SECTIONS = {
 INLINE_SECTIONS = ("setup", "summary", "retrying", "failures", "groups", "recovered")
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
+LETTER_SECTIONS = ("failures", "groups", "recovered", "activity", "subjects")
+"""The sections that change only with letters, actions and the clock. The others also follow workers and queues."""
+
 _allow_filters = allow_params(
     trend=one_of(span.name for span in trends.SPANS), groups=one_of(["all"]), source=check_source_param
 )
@@ -158,6 +163,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.VIEW)
 @require_safe
 @_allow_filters
+@skip_unchanged(lambda _request, name: get_letters_state() if name in LETTER_SECTIONS else None)
 def section(request: HttpRequest, name: str) -> HttpResponse:
     """Show one section: as a fragment for htmx, otherwise as a page."""
     now = timezone.now()

@@ -99,6 +99,11 @@ class Action:
         return bool(self.fields or self.needs_reason or self.shows_effect)
 
     @property
+    def is_in_menu(self) -> bool:
+        """True if the action is destructive or rare, so that a letter's page offers it under More."""
+        return self.is_destructive or self.needs_reason
+
+    @property
     def cancels_recovery(self) -> bool:
         return RECOVERING in self.statuses and cancels_recovery(self.values)
 

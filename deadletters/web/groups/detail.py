@@ -22,6 +22,7 @@ from deadletters.base.rights import explain_selection_refusal, get_allowed_sourc
 from deadletters.conf import conf
 from deadletters.models import FailureGroup
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
+from deadletters.reports.changes import get_groups_state
 from deadletters.triage.groups import links
 from deadletters.triage.groups.queries import coverage, group_rows, lookup, rates, recent, trends
 from deadletters.triage.groups.queries.mutes import has_mute
@@ -39,6 +40,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import report_cancellation, wants_fragment
 from deadletters.web.common.params import allow_params, one_of
+from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import add_source, check_source_param, get_source_filter
 from deadletters.web.common.users import get_owner_warning
 from deadletters.web.groups.forms import ACTION_FORMS, EFFECTS, GroupActionForm
@@ -50,11 +52,10 @@ MAX_RUNS = 5
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params(trend=one_of(span.name for span in trends.SPANS), source=check_source_param)
+@skip_unchanged(lambda _request, group_id: get_groups_state([group_id]))
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Show a group, or only its first screen when htmx polls. A merged ID redirects to the combined group."""
+    """Show a group. A merged ID redirects to the combined group."""
     group = _get_group_or_404(group_id)
-    if wants_fragment(request):
-        return render(request, "deadletters/groups/_header.html", _get_header_context(request, group))
     return _render_page(request, group) if group.pk == group_id else _redirect(request, group)
 
 
@@ -272,6 +273,7 @@ def _render_page(
     context = {
         **header,
         **_get_notes_context(request, group),
+        "poll_url": f"{group.get_absolute_url()}?{request.GET.urlencode()}",
         "sample_letter": sample,
         "issue_url": sample and links.get_issue_url(group, sample, group_url),
         "comparisons": links.list_comparisons(header["row"]),

@@ -27,6 +27,7 @@ from deadletters.base.filters import SIZES, GroupFilter
 from deadletters.base.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import FailureGroup
+from deadletters.reports.changes import get_groups_state
 from deadletters.triage.groups import merging, regrouping, services
 from deadletters.triage.groups.queries import group_rows, listing, lookup, message_types
 from deadletters.triage.letters.queries.sources import check_source, list_sources
@@ -34,6 +35,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import get_referring_page, report_cancellation, wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
+from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from deadletters.web.groups.forms import EFFECTS, BulkTriageForm, MergeForm, SeenGroup
 
@@ -78,22 +80,32 @@ def _check_ids(value: str) -> str:
     return _("must be the IDs of the groups on one page") if rest or count > max(SIZES) else ""
 
 
+def _get_ids(request: HttpRequest) -> list[UUID]:
+    return [UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))]
+
+
+def _count_new(request: HttpRequest) -> int:
+    since, source = request.GET.get("since"), get_source_filter(request).source_table
+    return lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0
+
+
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params(ids=_check_ids, since=check_timestamp, source=check_source_param)
+@skip_unchanged(lambda request: (get_groups_state(_get_ids(request)), _count_new(request)))
 def refresh_rows(request: HttpRequest) -> HttpResponse:
     """Return the current rows of a page in their old order, and the number of groups that appeared after `since`."""
     if not wants_fragment(request):
         return redirect("deadletters:group_list")
-    now, since = timezone.now(), request.GET.get("since")
-    groups = lookup.get_groups_with_notes([UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))])
+    now = timezone.now()
+    groups = lookup.get_groups_with_notes(_get_ids(request))
     filters, previous_visit = get_source_filter(request), visits.get_previous_visit(request.session)
     source = filters.source_table
     rows = group_rows.build_rows(groups, now=now, previous_visit=previous_visit, source=source)
     context = {
         "source": filters.source,
         "rows": group_rows.add_shares(rows, now=now, source=source),
-        "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0,
+        "new_count": _count_new(request),
         "cap": NEW_GROUPS_CAP,
         "now": now,
     }
@@ -149,7 +161,7 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
 @allow_params(ids=_check_ids)
 def merge(request: HttpRequest) -> HttpResponse:
     """Ask which of the groups in `ids` to keep, then merge the others into it."""
-    group_ids = [UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))]
+    group_ids = _get_ids(request)
     groups = list(FailureGroup.objects.filter(pk__in=group_ids).order_by("-letters", "pk"))
     services.authorize_groups(request.user, permissions.TRIAGE, [group.pk for group in groups])
     form = MergeForm(request.POST if request.method == "POST" else None, groups=groups)

@@ -17,6 +17,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.audit.log import authorize
 from deadletters.base import permissions
+from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters import LetterFilter
 from deadletters.base.labels import display_name
@@ -24,20 +25,23 @@ from deadletters.common.calls import read_arguments
 from deadletters.connectors import destinations
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.letters import MaskedLetter, mask_letter
-from deadletters.models import DeadLetter, Decision, Occurrence, RecoveryStatus
+from deadletters.models import DeadLetter, Decision, Note, Occurrence, RecoveryStatus
 from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
+from deadletters.reports.changes import get_actions_state
 from deadletters.triage.groups.queries import counts, filter_objects
 from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import ACTIONS, Action, get_buttons
 from deadletters.triage.letters.queries import detail as queries
 from deadletters.triage.letters.queries import related, streams, timeline
 from deadletters.triage.letters.queries.attempts import count_attempts
+from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.triage.letters.services.edit import get_edit_restriction
 from deadletters.triage.letters.tasks import describe_task
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
+from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
 from queues.masking.documents import MaskedJSON
 from queues.masking.text import MASK
@@ -68,17 +72,25 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return render(request, template, _get_context(request, letter, before))
 
 
+def _get_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
+    """Return None for a recovering letter, because its attempts do not change its row."""
+    letters = DeadLetter.objects.filter(pk=dead_letter_id).exclude(recovery_status=RecoveryStatus.RECOVERING)
+    row = letters.values_list("row_version", "next_recovery_at").first()
+    return (row, get_actions_state()) if row else None
+
+
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params("seen", **{LIST_PARAM: _check_list})
+@skip_unchanged(_get_state)
 def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Refresh the page of a recovering letter. Returns 204 while `seen` is still its poll token."""
+    """Refresh a letter's page. Returns 204 while `seen` is still its poll token."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
     letter = get_letter_or_404(dead_letter_id, with_payload=False)
     history = timeline.for_letter(letter, with_errors=False)
     wait = get_wait(letter, now=timezone.now(), with_error=False)
-    if request.GET.get("seen") == _get_poll_token(letter, history, wait):
+    if request.GET.get("seen") == _get_poll_token(letter, history, wait, get_related_notes([letter.pk])):
         return HttpResponse(status=204)
     return render_letter(request, get_letter_or_404(dead_letter_id))
 
@@ -110,7 +122,7 @@ def render_letter(
     triage_form: TriageActionForm | None = None,
     **extra: Any,
 ) -> HttpResponse:
-    """Render the letter's page. htmx gets every section except the notes, where the user may be typing.
+    """Render the letter's page. htmx gets every section except the note form, where the user may be typing.
 
     `triage_form` is a rejected form. It is shown again if its action is still offered and has input.
     """
@@ -119,6 +131,7 @@ def render_letter(
         action = triage_form.action
         if action.name in context["triage_forms"] and (action.has_form):
             context["triage_forms"][action.name] = triage_form
+            context["opens_menu"] = action.is_in_menu
         else:
             context["rejected_form"] = triage_form
     template = "_refresh.html" if wants_fragment(request) else "detail.html"
@@ -175,6 +188,8 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     now = timezone.now()
     records = queries.get_records(letter)
     history = timeline.for_letter(letter, before)
+    newest_history = timeline.for_letter(letter, with_errors=False) if before else history
+    recover_form = RecoverForm(letter)
     wait = get_wait(letter, now=now)
     contents = mask_letter(letter)
     task = describe_task(letter.message_type, contents)
@@ -201,14 +216,14 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "similar": related.get_similar(letter, next(iter(records.subjects), None)),
         "timeline": history,
         "is_older_page": before is not None,
-        "poll_token": _get_poll_token(letter, history, wait),
+        "poll_token": _get_poll_token(letter, newest_history, wait, recover_form.notes),
         "list_query": get_list_query(request),
         "commands": cli_hints.for_letter(request, letter),
         "replay": cli_hints.for_replay(letter, contents),
         "actions": ACTIONS,
         "is_recoverable": is_recoverable(letter),
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
-        "recover_form": RecoverForm(letter),
+        "recover_form": recover_form,
         "triage_forms": _get_triage_forms(request, letter, wait),
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
@@ -240,10 +255,12 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
     return forms
 
 
-def _get_poll_token(letter: DeadLetter, history: timeline.Timeline, wait: LetterWait | None) -> str:
+def _get_poll_token(
+    letter: DeadLetter, history: timeline.Timeline, wait: LetterWait | None, notes: Sequence[Note]
+) -> str:
     newest = history.events[0].at.timestamp() if history.events else 0
     due_at = wait.until.timestamp() if wait and wait.until else 0
-    return f"{letter.row_version}-{newest}-{wait and wait.decision}-{due_at}"
+    return get_digest(letter.row_version, newest, wait and wait.decision, due_at, [note.pk for note in notes])
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter | None:

@@ -1,7 +1,10 @@
 """The list of dead letters."""
 
+import re
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
+from urllib.parse import urlencode
 
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
@@ -10,23 +13,30 @@ from django.utils import timezone
 from django.views.decorators.http import require_safe
 
 from deadletters.base import permissions
+from deadletters.base.digests import get_digest
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters import SIZES, LetterFilter
+from deadletters.base.filters.pagination import Cursor
 from deadletters.base.filters.search import MAX_SEARCH, OFFERED_KEYS, SEARCH_FIELDS, format_search, parse_search
 from deadletters.models import DeadLetter
+from deadletters.reports.changes import get_letters_state
 from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.triage.letters.queries import counts, listing
+from deadletters.triage.letters.queries.rows import get_newest_rows
 from deadletters.triage.letters.queries.sources import check_source
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url, wants_fragment
+from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.letters.rows import can_act
 from deadletters.web.letters.saved_views import get_views_context
 
 DEFAULT_FILTER = LetterFilter(status="open")
 """Applies when the URL has no query string. `?status=` lists every letter."""
+
+_SHOWN_ROW = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([0-9]{1,10})")
 
 
 @require_permission(permissions.VIEW)
@@ -54,16 +64,40 @@ def letter_list(request: HttpRequest) -> HttpResponse:
 
 @require_permission(permissions.VIEW)
 @require_safe
-def new_count(request: HttpRequest) -> HttpResponse:
-    """Count the matching letters that are newer than the `after` cursor. The list polls this."""
+@skip_unchanged(lambda _request: get_letters_state())
+def poll(request: HttpRequest) -> HttpResponse:
+    """Update a page of the list without moving its rows, and offer to reload it if it is out of date.
+
+    The query string has the page's filter, the cursor of its `newest` letter, and the digest that it has `seen`. The
+    header X-Rows has the "id:row_version" of each row. Only the rows that have changed are returned.
+    """
+    params = request.GET.copy()
+    seen, newest = ("".join(params.pop(name, [])) for name in ("seen", "newest"))
     try:
-        filters = parse_filters(request.GET)
+        filters = parse_filters(params)
+        cursor = Cursor.parse(newest) if newest else None
     except ValidationError as exc:
         return invalid_request(request, error_message(exc))
     if not wants_fragment(request):
         return redirect(get_list_url(filters))
-    context = {"filters": filters, "count": listing.count_newer(filters, filters.after, now=timezone.now())}
-    return render(request, "deadletters/letters/_new_letters.html", context)
+    now = timezone.now()
+    versions = dict(_SHOWN_ROW.findall(request.headers.get("X-Rows", ""))[: max(SIZES)])
+    letters = DeadLetter.objects.filter(pk__in=list(versions)).only("row_version", "recovery_status")
+    changed_ids = [letter.pk for letter in letters if str(letter.row_version) != versions[str(letter.pk)]]
+    context = {
+        "filters": filters,
+        "now": now,
+        "count": 0 if filters.after else listing.count_newer(filters, cursor, now=now),
+        "is_outdated": seen != _get_page_digest(letters, counts.read_counters(filters)),
+        "rows": get_newest_rows(changed_ids, len(changed_ids)) if changed_ids else (),
+        "can_act": bool(changed_ids) and can_act(request.user),
+    }
+    return render(request, "deadletters/letters/_poll.html", context)
+
+
+def _get_page_digest(letters: Iterable[DeadLetter], count: counts.LetterCount | None) -> str:
+    """Hash the statuses of a page's letters, and its total if that is cheap enough for a poll to read."""
+    return get_digest(sorted((letter.pk, letter.recovery_status) for letter in letters), count)
 
 
 @require_permission(permissions.VIEW)
@@ -125,10 +159,14 @@ def _render_list(
             return counts.count_rows(page.rows)
         return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
 
+    count = load_section("letters_count", count_letters)
+    seen = _get_page_digest((row.letter for row in page.rows), count.value if counts.has_counters(filters) else None)
+    poll_params = urlencode({"newest": page.newest or "", "seen": seen})
     context |= {
         "now": now,
+        "poll_query": f"{poll_params}&{filters.query(after=str(filters.after or ''))}",
         "page": page,
-        "count": load_section("letters_count", count_letters),
+        "count": count,
         "has_letters": bool(page.rows) or DeadLetter.objects.exists(),
         "can_act": can_act(request.user),
         "page_sizes": SIZES,

@@ -7,16 +7,15 @@ from uuid import UUID
 from django import forms
 from django.contrib import messages
 from django.core.exceptions import ValidationError
-from django.http import Http404, HttpRequest, HttpResponse, QueryDict
+from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import get_object_or_404, redirect, render
 from django.template.loader import render_to_string
 from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_POST
 from django_htmx.http import HttpResponseClientRedirect
 
-from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, error_message
 from deadletters.base.filters import LetterFilter
 from deadletters.base.rights import get_allowed_sources
@@ -30,7 +29,6 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import VersionedActionForm
 from deadletters.web.common.http import get_referring_page, wants_fragment
-from deadletters.web.common.params import allow_params
 from deadletters.web.letters.actions import describe_recovery, describe_triage
 
 ROW_ACTIONS = [
@@ -68,22 +66,6 @@ def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     html = render_to_string("deadletters/letters/_row_message.html", {"letter": letter, "message": message})
     messages.add_message(request, messages.ERROR if is_error else messages.SUCCESS, html)
     return redirect(get_referring_page(request))
-
-
-@require_permission(permissions.VIEW)
-@require_safe
-@allow_params("row_version")
-def poll_row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Return a letter's row, or status 204 if it still has `row_version`. Recovering rows poll this."""
-    if not wants_fragment(request):
-        return redirect("deadletters:letter_detail", dead_letter_id)
-    try:
-        row = get_row(dead_letter_id)
-    except DeadLetter.DoesNotExist:
-        raise Http404 from None
-    if request.GET.get("row_version") == str(row.letter.row_version):
-        return HttpResponse(status=HTTPStatus.NO_CONTENT)
-    return _render_row(request, row)
 
 
 def can_act(user: Any) -> bool:

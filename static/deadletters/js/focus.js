@@ -6,13 +6,14 @@
 
   function describe(element) {
     const { tagName, id, name, value } = element;
-    return { tagName, id, name, value: tagName === "BUTTON" ? value : null, href: element.getAttribute("href") };
+    return { tagName, id, name, value: tagName === "BUTTON" ? value : null, href: element.getAttribute("href"), text: element.textContent };
   }
 
   function matchesDescriptor(element, descriptor) {
     if (descriptor.id) return element.id === descriptor.id;
     if (descriptor.name) return element.name === descriptor.name && (descriptor.value === null || element.value === descriptor.value);
-    return descriptor.href !== null && element.getAttribute("href") === descriptor.href;
+    if (descriptor.href !== null) return element.getAttribute("href") === descriptor.href;
+    return element.textContent === descriptor.text;
   }
 
   function findReplacement(section, descriptor) {
@@ -42,7 +43,10 @@
 
   document.addEventListener("htmx:oobBeforeSwap", ({ detail }) => {
     const active = document.activeElement;
-    if (detail.target.matches("[data-row]") && detail.target.contains(active)) savedFocus = { id: detail.target.id, descriptor: describe(active) };
+    if (!detail.target.contains(active)) return;
+    // Rows have the same controls, so the focus must stay in its own row.
+    const row = active.closest("[data-row][id]");
+    savedFocus = { id: row?.id ?? detail.target.id, descriptor: describe(active) };
   });
 
   document.addEventListener("htmx:afterSwap", () => {

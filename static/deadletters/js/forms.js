@@ -1,10 +1,18 @@
-// Prevent double submits of data-once forms.
+// Prevent double submits of data-once forms, and save a note with Ctrl+Enter.
 "use strict";
 {
   document.addEventListener("submit", (event) => {
     if (!event.target.matches("[data-once]")) return;
     if (event.target.dataset.sent) event.preventDefault();
     event.target.dataset.sent = "yes";
+  });
+
+  // A click does nothing while the button is disabled, so a second press cannot save the note twice.
+  document.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey) || event.isComposing) return;
+    if (!event.target.matches("#note-text")) return;
+    event.preventDefault();
+    event.target.form.querySelector("button").click();
   });
 
   addEventListener("pageshow", () => {

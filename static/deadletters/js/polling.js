@@ -1,16 +1,18 @@
-// Polled sections (data-poll). Polling pauses while the user works in a section, and a status note shows when updates
-// are paused or failing.
+// Polled sections (data-poll). An update waits while the user works in a part that it would replace, and a status note
+// shows when updates are paused or failing.
 "use strict";
 {
-  const { strings } = deadletters;
+  const { strings, displacesRow, anchorRow } = deadletters;
 
   const statusNote = document.getElementById("poll-status");
   const updatedAt = new Map(); // section key -> time of the last successful poll
+  const versions = new Map(); // section key -> X-Version of the response that it shows
   const paused = new Set();
   const stale = new Set();
   const requestedAt = new Map(); // section key -> start of the pending request
   const STALE_AFTER_MS = 4000; // a slower request continues, but its section is reported as stale
   const loadedAt = Date.now();
+  let actedAt = 0;
   let isSignedOut = false;
 
   // Swaps replace the element, so identify a section by its id or URL.
@@ -31,17 +33,37 @@
     return field.value !== field.defaultValue;
   }
 
-  // A poll must not discard input, a selection or an element that the user expanded. A section with
-  // data-poll="unfocused" also waits while it contains the focus.
+  const IN_USE = [
+    "[data-select-row]:checked:not([hx-preserve])",
+    "details:is(.menu, .popover)[open]",
+    "[data-opened][open]",
+    ".current",
+    "form.htmx-request",
+    // A user who is about to press Recover has no time to read a new note or hold. The old form is refused instead.
+    "form[hx-post] :is([data-key=r], [data-row-key=r]):is(:hover, :focus-visible)",
+  ].join();
+
+  // A poll must not discard input, a selection, an element that the user expanded or the target of a pending action.
+  // A section with data-poll="unfocused" also waits while it contains the focus.
   function isInUse(section) {
     const selection = getSelection();
     return (
       (contains(section, document.activeElement) && document.activeElement.matches(CONTROLS)) ||
-      (!selection.isCollapsed && contains(section, selection.anchorNode)) ||
-      section.querySelector("[data-select-row]:checked, details:is(.menu, .popover)[open], .current, [data-opened][open]") !== null ||
+      (!selection.isCollapsed && selection.containsNode(section, true)) ||
+      section.querySelector(IN_USE) !== null ||
       [...section.querySelectorAll(CONTROLS)].some(isEdited) ||
       (section.dataset.poll === "unfocused" && contains(section, document.activeElement))
     );
+  }
+
+  // Pair each element that a response would replace with its replacement. Table rows can be inside a template.
+  function listReplacements(section, html) {
+    const template = document.createElement("template");
+    template.innerHTML = html;
+    const roots = [template, ...template.content.querySelectorAll("template")].map(({ content }) => content);
+    const parts = roots.flatMap((root) => [...root.querySelectorAll(section.getAttribute("hx-select-oob") ?? "[hx-swap-oob]")]);
+    const pairs = parts.map((next) => ({ current: document.getElementById(next.id), next }));
+    return [{ current: section, next: template.content }, ...pairs.filter(({ current }) => current)];
   }
 
   // Distinguish details elements opened by the user from those rendered open.
@@ -54,7 +76,7 @@
 
   function updateStatus() {
     const present = new Set([...document.querySelectorAll("[data-poll]")].map(sectionKey));
-    for (const name of [...stale]) if (!present.has(name)) stale.delete(name);
+    for (const names of [stale, paused]) for (const name of [...names]) if (!present.has(name)) names.delete(name);
     let text = "";
     if (isSignedOut) text = strings.signedOut;
     else if (stale.size) {
@@ -73,7 +95,6 @@
   function markFresh(section) {
     updatedAt.set(sectionKey(section), Date.now());
     stale.delete(sectionKey(section));
-    paused.delete(sectionKey(section));
     updateStatus();
   }
 
@@ -91,20 +112,20 @@
   });
 
   document.addEventListener("htmx:beforeRequest", (event) => {
-    const section = event.detail.elt;
-    if (!isPoll(section)) return;
-    if (document.hidden || isSignedOut) event.preventDefault();
-    else if (isInUse(section)) {
-      event.preventDefault();
-      paused.add(sectionKey(section));
-      updateStatus();
-    }
+    if (isPoll(event.detail.elt) && (document.hidden || isSignedOut)) event.preventDefault();
   });
 
   // Polls repeat anyway, so they get a shorter timeout than user actions. Only user actions count as activity.
-  document.addEventListener("htmx:configRequest", (event) => {
-    if (isPoll(event.detail.elt)) event.detail.timeout = window.htmx.config.pollTimeout;
-    else if (event.detail.triggeringEvent) event.detail.headers["X-User-Activity"] = "true";
+  document.addEventListener("htmx:configRequest", ({ detail }) => {
+    if (!isPoll(detail.elt)) {
+      if (detail.triggeringEvent) detail.headers["X-User-Activity"] = "true";
+      return;
+    }
+    detail.timeout = window.htmx.config.pollTimeout;
+    detail.headers["X-Version"] ??= versions.get(sectionKey(detail.elt)) ?? "none";
+    if (detail.elt.dataset.poll === "rows") {
+      detail.headers["X-Rows"] = [...document.querySelectorAll("[data-row]")].map((row) => row.dataset.row).join();
+    }
   });
 
   document.addEventListener("htmx:beforeSend", ({ detail }) => {
@@ -115,19 +136,34 @@
     for (const [name, since] of requestedAt) if (Date.now() - since > STALE_AFTER_MS) stale.add(name);
   }
 
-  // The user may have started typing while the request was pending.
-  document.addEventListener("htmx:beforeSwap", (event) => {
+  // The parts of a response are swapped together or not at all, because a form vouches for what the others show.
+  document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+    const section = detail.requestConfig?.elt;
+    if (!isPoll(section)) return;
+    paused.delete(sectionKey(section));
+    const replacements = detail.shouldSwap ? listReplacements(section, detail.serverResponse) : [];
+    if (replacements.some((pair) => isInUse(pair.current) || displacesRow(pair))) {
+      detail.shouldSwap = false;
+      paused.add(sectionKey(section));
+      return;
+    }
+    versions.set(sectionKey(section), detail.xhr.getResponseHeader("X-Version"));
+    if (detail.shouldSwap) anchorRow(replacements.map(({ current }) => current));
+  });
+
+  // The response to an earlier poll would undo on the page what an action has just done.
+  document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+    if (detail.requestConfig?.verb === "post") actedAt = Date.now();
+  });
+  document.addEventListener("htmx:beforeOnLoad", (event) => {
     const section = event.detail.requestConfig?.elt;
-    if (!isPoll(section) || !event.detail.shouldSwap || !isInUse(section)) return;
-    event.detail.shouldSwap = false;
-    paused.add(sectionKey(section));
-    updateStatus();
+    if (isPoll(section) && requestedAt.get(sectionKey(section)) < actedAt) event.preventDefault();
   });
 
   document.addEventListener("htmx:afterRequest", (event) => {
     const { requestConfig, successful, xhr } = event.detail;
     if (isPoll(requestConfig?.elt)) requestedAt.delete(sectionKey(requestConfig.elt));
-    if (successful && !redirectUrl(xhr) && isPoll(requestConfig?.elt) && !paused.has(sectionKey(requestConfig.elt))) markFresh(requestConfig.elt);
+    if (successful && !redirectUrl(xhr) && isPoll(requestConfig?.elt)) markFresh(requestConfig.elt);
   });
 
   // Refresh immediately when the tab becomes visible again.
@@ -138,10 +174,7 @@
     }
   });
 
-  // Update the status note between polls, for example after the user leaves a field.
   setInterval(() => {
-    const inUse = new Set([...document.querySelectorAll("[data-poll]")].filter(isInUse).map(sectionKey));
-    for (const name of [...paused]) if (!inUse.has(name)) paused.delete(name);
     markSlowRequests();
     updateStatus();
   }, 1000);

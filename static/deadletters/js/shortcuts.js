@@ -91,7 +91,7 @@
 
   // Each press leaves one level: a menu, a field, the selection, then the current row.
   function handleEscape() {
-    const menu = document.querySelector("details:is(.menu, .popover)[open]");
+    const menu = [...document.querySelectorAll("details:is(.menu, .popover)[open]")].at(-1); // the innermost
     if (menu) {
       menu.open = false;
       menu.querySelector("summary").focus();

@@ -77,7 +77,6 @@ PARAMETERS = {
     "letter_list": ["search"],
     "letter_detail": ["in", "before"],
     "letter_status": ["in", "seen"],
-    "letter_row": ["row_version"],
     "bulk_confirm": ["letters"],
     "payload_version": ["with"],
     "search_autocomplete": ["search"],

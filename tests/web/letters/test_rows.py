@@ -114,7 +114,6 @@ def test_missing_letter_returns_404(page):
     data = {"action": "hold", "row_version": 1}
 
     assert page.post(get_url("letter_row_action", uuid4()), data).status_code == 404
-    assert page.get(get_url("letter_row", uuid4()), headers=HTMX).status_code == 404
 
 
 @pytest.mark.parametrize(("permission", "forbidden"), [("triage", "recover"), ("recover", "hold")])

@@ -80,9 +80,15 @@ def _count_by_scan(querysets: Sequence[QuerySet[DeadLetter]], cap: int) -> Lette
     return LetterCount(total=total, recoverable=recoverable, is_capped=total > cap)
 
 
+def has_counters(filters: LetterFilter) -> bool:
+    """Return True if the counter tables cover a filter."""
+    is_covered = set(filters.terms) <= {"status", "source", "disposition"}
+    return is_covered and not filters.is_other_source and not filters.names_secret
+
+
 def read_counters(filters: LetterFilter) -> LetterCount | None:
     """Return an exact count from the counter tables, or None if they do not cover the filter."""
-    if filters.is_other_source or filters.names_secret or not set(filters.terms) <= {"status", "source", "disposition"}:
+    if not has_counters(filters):
         return None
     lookups = {
         "recovery_status": STATUSES.get(filters.status),

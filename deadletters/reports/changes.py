@@ -1,0 +1,41 @@
+"""Values that tell a poll whether to render its page again. Each takes one query, whatever the number of letters."""
+
+from collections.abc import Sequence
+from uuid import UUID
+
+from queues.db import fetch_all, uuid_array
+
+_LATEST_ACTION = "(SELECT max(id) FROM deadletters_operator_actions), (SELECT max(id) FROM deadletters_notes)"
+
+_LETTERS = f"""
+SELECT {_LATEST_ACTION},
+       (SELECT max(dead_lettered_at) FROM wh_dead_letters),
+       (SELECT max(id) FROM deadletters_group_deltas),
+       (SELECT max(id) FROM deadletters_subject_deltas),
+       (SELECT md5(string_agg(c::text, '' ORDER BY c::text)) FROM deadletters_source_counts c)
+"""  # noqa: S608 - built from constants
+
+_GROUPS = f"""
+SELECT {_LATEST_ACTION},
+       (SELECT md5(string_agg((row_version, state, last_seen_at)::text, '' ORDER BY group_id))
+          FROM deadletters_failure_groups WHERE group_id = ANY (%(ids)s::uuid[])),
+       (SELECT md5(string_agg(c::text, '' ORDER BY c::text))
+          FROM deadletters_group_counters c
+         WHERE c.fingerprint = ANY (ARRAY(
+               SELECT fingerprint FROM deadletters_group_fingerprints WHERE group_id = ANY (%(ids)s::uuid[]))))
+"""  # noqa: S608 - built from constants
+
+
+def get_actions_state() -> object:
+    """Return a value that changes with each audited action and each note."""
+    return fetch_all(f"SELECT {_LATEST_ACTION}", [])
+
+
+def get_letters_state() -> object:
+    """Like `get_actions_state`, but the value also changes when a letter fails, changes status or is grouped."""
+    return fetch_all(_LETTERS, [])
+
+
+def get_groups_state(group_ids: Sequence[UUID]) -> object:
+    """Like `get_actions_state`, but the value also changes with these groups and the counts of their letters."""
+    return fetch_all(_GROUPS, {"ids": uuid_array(group_ids)})
