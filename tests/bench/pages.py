@@ -40,6 +40,7 @@ from tests.bench import peers
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.bench.workers import ROOT
 from tests.support.factories import create_letter, create_run
+from tests.support.polls import Poll
 from tests.support.seeding import seed_letters
 from tests.support.seeding.views import fill_views
 
@@ -48,6 +49,7 @@ RARE_VALUE = "basaltheron"
 MAX_GROUPS = 2_000
 PAYLOAD_LETTERS = 100_000
 REQUESTS_PER_REPEAT = 5
+POLLED_PAGES = ("list", "overview", "groups", "group", "letter", "subjects", "subject", "runs", "queues")
 STORAGE = """
 SELECT sum(pg_total_relation_size(oid)), pg_total_relation_size('deadletters_search_entries')
   FROM pg_class WHERE relkind = 'r' AND relname ~ '^(wh|deadletters)_'
@@ -78,6 +80,8 @@ def pages(bench: Bench) -> None:
             section = f"{name}: {section_url}"
             times[section] = measure(section, urljoin(url, section_url), hx_request="true")
 
+    measure_polls(bench, client, urls, times)
+
     token = create_token(user=reader, owner=reader, days=1)["token"]
     times["API list"] = measure("API list", reverse("deadletters_api:letter_list"), authorization=f"Bearer {token}")
     for name, limit in {"API list": 1, "metrics": 1, "overview": 2, "groups": 2}.items():
@@ -100,6 +104,17 @@ def pages(bench: Bench) -> None:
     affected = measure("affected subjects, large group", url, hx_request="true")
     bench.check("affected subjects, large group / list", affected / times["list"], at_most=10)
     assert not errors, errors  # Only now, because seeding takes too long to repeat for each broken page.
+
+
+def measure_polls(bench: Bench, client: Client, urls: dict[str, str], times: dict[str, float]) -> None:
+    """Compare each poll of a page, while nothing changes, with the page."""
+    for name in POLLED_PAGES:
+        document = BeautifulSoup(client.get(urls[name]).text, "html.parser")
+        for element in document.select("[data-poll]"):
+            poll, label = Poll(client, document, element), f"{name}: poll of {element['id']}"
+            poll.send()  # The first poll learns the version.
+            samples = [Sample(timed(poll.send) * 1_000) for _ in range(bench.repeats * REQUESTS_PER_REPEAT)]
+            bench.check(f"{label} / page", bench.report(label, "ms", samples) / times[name], at_most=0.33)
 
 
 def payload_search(bench: Bench) -> None:

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.triage.letters import services
-from tests.support.browser import sign_in
+from tests.support.browser import open_menu, sign_in
 from tests.support.factories import create_letter
 from tests.support.urls import get_url
 
@@ -62,6 +62,7 @@ def test_version_is_restored_and_letter_purged(open_page, lead):
     page.get_by_label("Comment").fill("it was right")
     page.get_by_role("button", name="Restore").click()
     expect(page.get_by_text("Restored version 1 as version 3.")).to_be_visible()
+    open_menu(page)
     page.get_by_role("link", name="Delete this letter").click()
     page.get_by_label("Comment").fill("erasure request")
     page.get_by_role("button", name="Delete").click()

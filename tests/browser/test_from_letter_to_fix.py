@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from deadletters.models import RecoveryStatus
+from tests.support.browser import open_menu
 from tests.support.host_project import PYTHON, TIMEOUT_SECONDS, HostProject, create_host_project, read_guide_block
 from tests.support.workers import eventually
 
@@ -41,6 +42,7 @@ def test_task_gets_a_subject_and_is_debugged_tested_fixed_and_recovered(host, ho
 
     page.goto(letter_url)
     expect(page.locator("#task")).to_contain_text('charge_order(order_id=42, currency="NOK")')
+    open_menu(page)
     page.get_by_role("link", name="Make a field a subject").click()
     page.get_by_label("arguments.order_id").check()
     page.get_by_label("Subject type").fill("order")

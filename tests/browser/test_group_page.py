@@ -16,7 +16,7 @@ from tests.support.grouping import add_letter, create_group
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 DESKTOP = {"width": 1400, "height": 900}
-FIRST_SCREEN = ("h1", ".group-message", "#open-figure", "#rate-figure", "#subjects-figure", ".chart", "#next")
+FIRST_SCREEN = ("h1", ".group-message", "#open-figure", "#rate-figure", "#subjects-figure", "#notes", "#next")
 
 
 def create_crowded_group():
@@ -56,7 +56,7 @@ def create_crowded_group():
 
 
 @pytest.mark.parametrize(("role", "javascript"), [("Leads", True), ("Viewers", False)])
-def test_first_screen_has_the_error_the_figures_the_chart_and_the_next_steps(open_page, role, javascript):
+def test_first_screen_has_the_error_the_figures_the_notes_and_the_next_steps(open_page, role, javascript):
     create_user("kim", role, is_staff=True)
     page = open_page(viewport=DESKTOP, java_script_enabled=javascript)
     sign_in(page, "kim", create_crowded_group().get_absolute_url())

@@ -1,11 +1,13 @@
 """The group list and the group page in a browser."""
 
 import pytest
+from django.db.models.functions import Now
 from playwright.sync_api import expect
 
-from deadletters.models import FailureGroup
+from deadletters.models import FailureGroup, Note
 from deadletters.triage.letters import search
-from tests.support.browser import sign_in
+from queues.models import DueWork
+from tests.support.browser import open_menu, sign_in
 from tests.support.grouping import add_letter, create_group
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
@@ -28,6 +30,7 @@ def test_merge_and_unmerge(open_page, javascript):
     expect(page.get_by_role("radio")).to_have_count(2)
     page.get_by_role("button", name="Merge").click()
     expect(page.get_by_role("button", name="Recover 3 letters")).to_be_visible()
+    open_menu(page)
     page.locator("summary", has_text="Unmerge").click()
     page.get_by_label(merged.title).check()
     submit_popover(page, "Unmerge")
@@ -40,6 +43,7 @@ def test_mute_form_shows_the_field_of_the_chosen_condition(open_page):
     sign_in(page, "olga", create_group().get_absolute_url())
     date = page.locator("[name=muted_until]")
 
+    open_menu(page)
     page.locator("summary", has_text="Mute").click()
     expect(date).to_be_hidden()
     page.get_by_label("Mute", exact=True).select_option("muted_until")
@@ -97,3 +101,16 @@ def test_common_attributes_load_after_the_page(open_page):
     page.locator(".findings a").first.click()
 
     expect(page.locator("[data-row]")).to_have_count(5)
+
+
+def test_ten_groups_fit_the_first_screen_whatever_their_texts(open_page):
+    for _ in range(10):
+        Note.objects.create(group=create_group(), text="הערה ארוכה " * 40, author="vera")
+    texts = dict.fromkeys(("title", "owner", "ticket"), "a very long text " * 8)
+    FailureGroup.objects.update(**texts, state="regressed")
+    DueWork.objects.update(succeeded_at=Now())
+    page = open_page(viewport={"width": 1400, "height": 900})
+
+    sign_in(page, "olga", "/groups/")
+
+    expect(page.locator("[data-row]").nth(9)).to_be_in_viewport(ratio=1)

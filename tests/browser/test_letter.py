@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, OperatorAction
 from queues.models import DeliveryLogEntry
-from tests.support.browser import sign_in
+from tests.support.browser import open_menu, sign_in
 from tests.support.factories import create_letter, create_user
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
@@ -151,6 +151,7 @@ def test_stale_give_up_shows_the_changes_and_can_be_repeated(open_page, script):
     sign_in(page, "lea", letter.get_absolute_url())
     DeadLetter.objects.update(occurrence_count=2, error_text="KeyError: sku")
 
+    open_menu(page)
     page.locator("summary", has_text="Give up").click()
     page.locator(".popover[open]").get_by_label("Comment").fill("cancelled")
     page.get_by_role("button", name="Give up").click()

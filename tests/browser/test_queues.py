@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from deadletters.models import DeadLetter
 from queues import handles, send
 from queues.models import Perspective
-from tests.support.browser import sign_in
+from tests.support.browser import open_menu, sign_in
 from tests.support.draining import drain
 from tests.support.queued import block_stream
 
@@ -63,6 +63,7 @@ def test_message_is_stopped_run_and_dead_lettered(open_page):
     expect(page.locator("#state")).to_contain_text("Stopped")
     page.get_by_role("button", name="Run now").click()
     expect(page.locator("#state")).to_contain_text("Waiting")
+    open_menu(page)
     page.get_by_text("Dead-letter", exact=True).click()
     page.get_by_role("textbox", name="Comment").fill("wrong tenant")
     page.get_by_role("button", name="Dead-letter message").click()

@@ -25,7 +25,7 @@ def page(open_page) -> Page:
 
 @pytest.fixture
 def polling_page(open_page) -> Page:
-    """Open a list with a recovering row, which polls every two seconds. The test advances the clock."""
+    """Open a list, which polls every five seconds. The test advances the clock."""
     create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     page.clock.install()
@@ -141,27 +141,19 @@ def test_selection_is_restored_after_signing_in_again(open_page):
 
 
 def test_failing_poll_marks_the_page_as_stale_until_it_succeeds(polling_page):
-    polling_page.route("**/row?*", lambda route: route.abort())
-    polling_page.clock.fast_forward(2000)
+    polling_page.route("**/newer?*", lambda route: route.abort())
+    polling_page.clock.fast_forward(5000)
     expect(polling_page.locator("#poll-status.stale")).to_be_visible()
 
-    polling_page.unroute("**/row?*")
-    polling_page.clock.fast_forward(2000)
+    polling_page.unroute("**/newer?*")
+    polling_page.clock.fast_forward(5000)
 
     expect(polling_page.locator("#poll-status")).to_be_empty()
-
-
-def test_poll_pauses_while_its_section_is_in_use(polling_page):
-    polling_page.locator("[data-select-row]").check()
-
-    polling_page.clock.fast_forward(2000)
-
-    expect(polling_page.locator("#poll-status")).to_contain_text("paused")
 
 
 def test_poll_redirects_to_the_login_page_when_the_session_ends(polling_page):
     Session.objects.all().delete()
 
-    polling_page.clock.fast_forward(2000)
+    polling_page.clock.fast_forward(5000)
 
     expect(polling_page.get_by_label("Password")).to_be_visible()

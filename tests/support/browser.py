@@ -51,3 +51,8 @@ def find_accessibility_problems(page: Page) -> list[str]:
 def find_overflow(page: Page) -> list[str]:
     """Return the elements that make the page scroll horizontally."""
     return [f"{page.url}: {element} overflows" for element in page.evaluate(FIND_OVERFLOW)[:5]]
+
+
+def open_menu(page: Page) -> None:
+    """Open the page's menu of rare and destructive actions."""
+    page.locator(".action-menu > summary").click()

@@ -55,6 +55,7 @@ _BUDGETS = (
     "deadletters.tasks.INDEX_SECONDS",
     "deadletters.tasks.SCAN_SECONDS",
     "deadletters.tasks.SCAN_STEP_SECONDS",
+    "deadletters.web.common.polling.MAX_AGE_SECONDS",
     "queues.core.tuning.RELEASE_UNSTARTED_SECONDS",
     "queues.management.subcommands.rebuild.PATIENCE_SECONDS",
     "queues.perspectives.catch_up.LOCK_TIMEOUT_SECONDS",

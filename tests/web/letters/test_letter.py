@@ -236,14 +236,6 @@ def test_unknown_letter_is_404(page, headers):
     assert page.get(get_url("letter_status", uuid4()), headers=headers, follow=True).status_code == 404
 
 
-@pytest.mark.sweep
-@pytest.mark.parametrize("status", RecoveryStatus)
-def test_only_a_recovering_letter_polls(page, status):
-    polls = select(open_letter(page, create_letter(status=status)), "[data-poll]:not(#health)")
-
-    assert bool(polls) == (status == RecoveryStatus.RECOVERING)
-
-
 def test_poll_returns_nothing_while_the_letter_is_unchanged(page):
     url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]:not(#health)")[
         "hx-get"
@@ -264,7 +256,7 @@ def test_poll_shows_the_new_error_with_the_new_actions(page):
 
     assert "no funds" in get_text(response, "#state")
     assert "no funds" in get_text(response, "#letter-contents[hx-swap-oob]")
-    assert not select(response, "[data-poll]:not(#health), #notes")
+    assert not select(response, "#note-text")
 
 
 def test_query_count_does_not_grow_with_related_rows(page):
