@@ -69,6 +69,11 @@ class AlertRuleAdmin(AuditedAdmin):
     form = AlertRuleForm
     ordering = ("name", "id")
     list_display = ("name", "condition", "channel", "source", "message_type", "is_enabled")
+    help_texts = {
+        "name": "Tells this rule from the others, such as “Payments on call”.",
+        "kind": "What to notify about. “Incident” suits most teams.",
+        "is_enabled": "Clear this to keep the rule without checking it.",
+    }
 
     @admin.display(ordering="kind")
     def condition(self, rule: AlertRule) -> str:

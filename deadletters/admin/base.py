@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
+from copy import deepcopy
 from functools import wraps
 from typing import Any
 
@@ -62,6 +63,8 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         has_sources: Rows can belong to sources; see `get_sources()`. Otherwise a change needs unlimited permissions.
     """
 
+    labels: Mapping[str, Any] = {"message_type": "Task"}
+    help_texts: Mapping[str, Any] = {}
     has_sources = False
 
     def get_urls(self) -> list[URLPattern]:
@@ -69,6 +72,15 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return request.user.has_perm(permissions.VIEW)
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        """Also apply `labels` and `help_texts` to declared fields, which may come from a form of the dashboard."""
+        form_class = super().get_form(request, obj, change, **kwargs)
+        form_class.base_fields = deepcopy(form_class.base_fields)  # Declared fields are shared between requests.
+        for name, field in form_class.base_fields.items():
+            field.label = self.labels.get(name, field.label)
+            field.help_text = self.help_texts.get(name, field.help_text)
+        return form_class
 
     def get_sources(self, obj: Any) -> Sequence[str] | None:
         """Return the sources that a change to a row affects, or None for every source."""
@@ -140,7 +152,7 @@ class TriageAdmin(ReadOnlyAdmin):
     def __init__(self, model: type[Model], admin_site: AdminSite) -> None:
         super().__init__(model, admin_site)
         self.readonly_fieldsets = {
-            heading: self.mask_text_fields(fields) for heading, fields in self.readonly_fieldsets.items()
+            heading: self.build_columns(fields) for heading, fields in self.readonly_fieldsets.items()
         }
 
     def call_service(self, obj: Any, **kwargs: Any) -> ChangeSet:

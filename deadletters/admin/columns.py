@@ -29,7 +29,7 @@ def admin_link(model_name: str, pk: UUID | int | None) -> str:
     return render_to_string("admin/deadletters/link.html", {"url": url, "text": str(pk)})
 
 
-@admin.display(description="failure reason")
+@admin.display(description="reason")
 def reason_label(obj: Any) -> str:
     if obj.source_reason:
         return get_reason_title(obj.source_reason)
@@ -41,7 +41,7 @@ def comment(obj: Any) -> str:
     return mask_text(obj.reason)
 
 
-@admin.display(description="cause")
+@admin.display(description="how the task failed")
 def cause_label(obj: Any) -> str:
     return get_label(mask_text(obj.cause)) if obj.cause else "not recorded"
 

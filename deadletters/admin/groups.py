@@ -26,7 +26,7 @@ from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters.descriptions import described
 from deadletters.triage.letters.forms import SETTABLE_STATES, GroupTriageForm
 from deadletters.triage.letters.services import ChangeSet
-from queues.admin.base import MAX_LINE, masked, table
+from queues.admin.base import table
 from queues.models import Source
 
 TREND_WINDOW = timedelta(days=2)
@@ -44,23 +44,39 @@ class GroupAdminForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
 class FailureGroupAdmin(TriageAdmin):
     form = GroupAdminForm
     search_fields = ("group_id",)
-    search_help_text = "Search by exact group id or fingerprint."
+    search_help_text = "Search by an exact group ID or fingerprint."
     ordering = ("-last_seen_at", "-group_id")
     list_filter = ("state",)
-    list_display = (
-        "group_id", masked("title", limit=MAX_LINE), "message_type", "state", "owner", "ticket", "first_seen_at",
-        "last_seen_at",
-    )  # fmt: skip
+    list_display = ("group_id", "title", "message_type", "state", "owner", "ticket", "first_seen_at", "last_seen_at")
     triage_fields = (
         "owner", "state", "fixed_in_generation", "operator_disposition", "muted_until", "ticket", "runbook",
     )  # fmt: skip
     readonly_fieldsets = {
         "Error": (
-            "group_id", masked("title"), masked("pattern"), "message_type", masked("sample_line"), "sample",
+            "group_id", "title", "pattern", "message_type", "sample_line", "sample",
             "first_seen_at", "last_seen_at", "state_at", "held_at",
         ),
         "Related records": ("fingerprints_table", "aliases_table", "counts_table", "trend_table", notes_table),
     }  # fmt: skip
+    labels = {
+        "first_seen_at": "First seen",
+        "group_id": "Group ID",
+        "last_seen_at": "Last seen",
+        "message_type": "Task",
+        "operator_disposition": "Hold",
+        "pattern": "Error pattern",
+        "sample_line": "Sample error",
+        "state_at": "State changed at",
+        "title": "Error",
+    }
+    help_texts = {
+        "aliases_table": "The groups that were merged into this one.",
+        "fingerprints_table": "Hashes of errors. A letter that has one of them belongs to this group.",
+        "message_type": "The task of the sample letter. Other letters can have other tasks.",
+        "muted_until": "Silences the group's alerts until then. It stops no recovery.",
+        "operator_disposition": "Keeps the group's current and future letters from automatic recovery.",
+        "pattern": "The error message, with placeholders for the parts that vary.",
+    }
 
     def prepare_rows(self, rows: Sequence[FailureGroup]) -> None:
         for group in rows:
@@ -89,7 +105,7 @@ class FailureGroupAdmin(TriageAdmin):
     def aliases_table(self, group: FailureGroup) -> str:
         columns = ("alias", "merged_by", "merged_at")
         rows = group.aliases.order_by("-merged_at").values_list(*columns)[:MAX_RELATED_ROWS]
-        return table(("former id", "merged by", "merged at"), list(rows))
+        return table(("former ID", "merged by", "merged at"), list(rows))
 
     @admin.display(description="letters")
     def counts_table(self, group: FailureGroup) -> str:
@@ -99,7 +115,7 @@ class FailureGroupAdmin(TriageAdmin):
             for source, by_status in by_source.items()
             for status, total in by_status.items()
         ]
-        return table(("source", "recovery status", "letters"), rows)
+        return table(("source", "status", "letters"), rows)
 
     @admin.display(description="failures in the last two days")
     def trend_table(self, group: FailureGroup) -> str:

@@ -1,7 +1,6 @@
 """The admin for dead letters."""
 
 from collections.abc import Iterable, Sequence
-from copy import deepcopy
 from typing import Any
 
 from django import forms
@@ -32,7 +31,8 @@ from deadletters.triage.letters.forms import LetterTriageForm
 from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.queries.rows import load_error_lines
 from deadletters.triage.letters.services import ChangeSet, change_letter
-from queues.admin.base import MAX_LINE, masked, table
+from queues.admin.base import table
+from queues.admin.texts import HELP_TEXTS, LABELS
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_subject
 
@@ -40,10 +40,16 @@ LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_
 """Large columns that the admin never loads. The dashboard shows them, masked."""
 
 
+class StatusFilter(admin.ChoicesFieldListFilter):
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.title = "status"
+
+
 class ReasonFilter(admin.SimpleListFilter):
     """Filters by failure reason without querying the table for distinct values."""
 
-    title = "failure reason"
+    title = "reason"
     parameter_name = "failure_reason"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
@@ -69,31 +75,69 @@ class DeadLetterAdmin(TriageAdmin):
     search_fields = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
     search_help_text = "Search by a subject, such as “order 1042”, or by an exact ID, stream or error fingerprint."
     ordering = ("-dead_lettered_at", "-dead_letter_id")
-    list_filter = ("recovery_status", ReasonFilter)
+    list_filter = (("recovery_status", StatusFilter), ReasonFilter)
     list_display = (
-        "dead_letter_id", masked("message_type"), "recovery_status", "dead_lettered_at",
-        masked("error_line", "error", limit=MAX_LINE), reason_label, "operator_disposition", "owner",
-        "occurrence_count",
+        "dead_letter_id", "message_type", "recovery_status", "dead_lettered_at",
+        "error_line", reason_label, "operator_disposition", "owner", "occurrence_count",
     )  # fmt: skip
     triage_fields = ("action", *LetterTriageForm.base_fields)
     readonly_fieldsets = {
         "Failure": (
-            cause_label, reason_label, masked("error_line", "error"), "error_fingerprint", "error_fingerprint_version",
+            cause_label, reason_label, "error_line", "error_fingerprint", "error_fingerprint_version",
             "attempts_when_dlq", "delays_when_dlq", "occurrence_count", "dead_lettered_at", "first_dead_lettered_at",
-            "dead_lettered_by", masked("generation"),
+            "dead_lettered_by", "generation",
         ),
         "Message": (
-            "dead_letter_id", "source_table", "source_id", masked("message_type"), masked("destination"),
-            masked("perspective_name"),
-            "stream_id", "cycle", "envelope_bytes",
+            "dead_letter_id", "source_table", "source_id", "message_type", "destination", "perspective_name",
+            "stream_id", "envelope_bytes",
         ),
         "Recovery": (
             "recovery_status", "warnings_table", "operator_disposition", "recovery_attempts", "recoveries_total",
-            "last_recovery_at", "next_recovery_at", "recovered_at", "retried_builds", "current_item_id",
-            masked("operator_actor"), masked("operator_notes"), "fingerprint_checked_at",
+            "last_recovery_at", "next_recovery_at", "recovered_at", "retried_builds", "operator_actor",
+            "operator_notes",
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
     }  # fmt: skip
+    labels = {
+        **LABELS,
+        "attempts_when_dlq": "Attempts",
+        "dead_lettered_at": "Failed at",
+        "dead_lettered_by": "Worker",
+        "delays_when_dlq": "Delays",
+        "error_fingerprint": "Fingerprint",
+        "error_fingerprint_version": "Fingerprint version",
+        "error_line": "Error",
+        "first_dead_lettered_at": "First failed at",
+        "message_type": "Task",
+        "occurrence_count": "Failures",
+        "operator_actor": "Last handled by",
+        "operator_disposition": "Requested action",
+        "operator_notes": "Latest note or comment",
+        "recoveries_total": "Recoveries",
+        "recovery_attempts": "Recoveries by policies",
+        "recovery_status": "Status",
+        "source_id": "Message ID",
+        "source_table": "Source",
+    }
+    help_texts = {
+        **{name: HELP_TEXTS[name] for name in ("destination", "generation", "perspective_name", "stream_id")},
+        "attempts_when_dlq": "The attempts that led to the latest failure. Those of earlier failures are listed below.",
+        "cause_label": "Why the task got no further attempt.",
+        "delays_when_dlq": HELP_TEXTS["delays"],
+        "error_fingerprint": "A hash of the error, which selects the letter's group.",
+        "error_fingerprint_version": "The version of the rules that computed the fingerprint.",
+        "next_recovery_at": "When automatic recovery next looks at this letter.",
+        "occurrence_count": "How often the task has failed for good, including after recoveries.",
+        "operator_actor": "Who last changed, annotated or recovered this letter. Runs do not count.",
+        "operator_disposition": "What a person has asked for. It overrides the policies.",
+        "payloads_table": "Empty unless the payload was edited.",
+        "reason_label": "The kind of error. A policy can select letters by it.",
+        "recoveries_total": "How often a person, a policy or a deploy has sent the task again.",
+        "recovery_attempts": "These count towards a policy's limit. Releasing the letter restarts the count.",
+        "retried_builds": "A deploy sends a letter at most once on each build.",
+        "subjects_table": "The orders, customers or other things that the failure affects.",
+        "warnings_table": "Why recovering this letter could do harm.",
+    }
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[DeadLetter]:
         return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
@@ -129,13 +173,12 @@ class DeadLetterAdmin(TriageAdmin):
             for action in TRIAGE_ACTIONS.values()
             if action.values and obj and action.applies_to(obj) and action.is_permitted(request.user, obj)
         ]
-        field = deepcopy(form_class.base_fields["action"])  # Declared fields are shared between requests.
+        field = form_class.base_fields["action"]
         field.widget.choices = [*BLANK_CHOICE_DASH, *choices]
         if "give_up" in dict(choices):
             released = find_released_messages(DeadLetter.objects.filter(pk=obj.pk))
             context = {"released": released, "condition": "If you give up:"}
             field.help_text += render_to_string("deadletters/components/released_messages.html", context)
-        form_class.base_fields["action"] = field
         return form_class
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> ChangeSet:
@@ -161,9 +204,9 @@ class DeadLetterAdmin(TriageAdmin):
             )
             for subject in subjects
         ]
-        return table(("type", "id", "open letters"), rows)
+        return table(("type", "ID", "open letters"), rows)
 
-    @admin.display(description="occurrences")
+    @admin.display(description="history of failures")
     def occurrences_table(self, letter: DeadLetter) -> str:
         columns = ("number", "dead_lettered_at", "cause", "attempts", "generation", "outcome", "recovery_ended_at")
         occurrences = letter.occurrences.order_by("-number").values_list(*columns)[:MAX_RELATED_ROWS]
@@ -171,7 +214,7 @@ class DeadLetterAdmin(TriageAdmin):
             (number, failed_at, get_label(cause), attempts, build, get_label(outcome or ""), ended_at)
             for number, failed_at, cause, attempts, build, outcome, ended_at in occurrences
         ]
-        headings = ("number", "failed at", "cause", "attempts", "build", "recovery outcome", "recovery ended at")
+        headings = ("number", "failed at", "how it failed", "attempts", "build", "recovery result", "recovery ended at")
         return table(headings, rows)
 
     @admin.display(description="payload versions")

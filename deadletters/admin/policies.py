@@ -44,6 +44,12 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         *("name", "source_name", "message_type", "error", "cause", "reason"),
         *("mode", "max_recoveries", "first_delay_seconds", "deploy_retry", "is_default"),
     )
+    labels = {"name": "Name", "is_default": "Default"}
+    help_texts = {
+        "name": "Optional. A letter's page names the policy that applies to it.",
+        "source": "Only the letters of this source.",
+        "failure_reason": "Only letters with this kind of error.",
+    }
 
     @admin.display(description="source")
     def source_name(self, policy: RecoveryPolicy) -> str | None:
@@ -53,7 +59,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     def error(self, policy: RecoveryPolicy) -> str | None:
         return mask_and_truncate(format_error(policy.error_class, policy.error_code), MAX_LINE) or None
 
-    @admin.display(description="failure reason")
+    @admin.display(description="reason")
     def reason(self, policy: RecoveryPolicy) -> str | None:
         return None if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason)
 
@@ -118,11 +124,6 @@ class PauseForm(OptimisticLockForm):
     )
 
     class Meta:
-        labels = {"kind": "Applies to", "value": "Type, perspective or destination", "reason": "Comment"}
-        help_texts = {
-            "value": "Leave empty to pause a whole source.",
-            "until": "Leave empty to pause until this record is deleted.",
-        }
         widgets = {"reason": AdminTextInputWidget}
 
     def clean(self) -> None:
@@ -148,6 +149,14 @@ class SourcePauseAdmin(AuditedAdmin):
     automatic_fields = ("paused_by", "paused_at")
     ordering = ("-paused_at", "-id")
     list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", comment)
+    labels = {"source": "Queue", "kind": "Applies to", "value": "Type, perspective or destination", "reason": "Comment"}
+    help_texts = {
+        "source": "Running messages finish. The others wait without using their attempts.",
+        "kind": "The outbox is paused by destination, and the other queues by type or perspective.",
+        "value": "Leave empty to pause the whole queue.",
+        "reason": "Tell your colleagues why the messages must wait.",
+        "until": "Leave empty to pause until this record is deleted.",
+    }
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[SourcePause]:
         return super().get_queryset(request).filter(source__in=Source.values)  # Recovery is paused in the dashboard.
@@ -175,14 +184,9 @@ class SourcePauseAdmin(AuditedAdmin):
 class LegalHoldForm(OptimisticLockForm):
     """Places or lifts a legal hold."""
 
-    lift = forms.BooleanField(required=False, help_text="End the legal hold, so that its letters can be purged.")
+    lift = forms.BooleanField(required=False, help_text="End the legal hold, so that its letters can be deleted.")
 
     class Meta:
-        labels = {"reason": "Comment"}
-        help_texts = {
-            "dead_letter_id": "Enter a letter ID, a group ID, or a subject type and ID.",
-            "reason": "Why the letters must be retained.",
-        }
         widgets = dict.fromkeys(("subject_type", "subject_id", "reason"), AdminTextInputWidget)
 
     def clean(self) -> None:
@@ -206,10 +210,25 @@ class LegalHoldAdmin(AuditedAdmin):
     has_sources = True
     form = LegalHoldForm
     search_fields = ("id",)
+    search_help_text = "Search by the ID of a legal hold."
     immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
     automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)
     list_display = ("id", *immutable_fields, comment, "placed_by", "placed_at", "lifted_at")
+    labels = {
+        "id": "ID",
+        "dead_letter_id": "Letter ID",
+        "group_id": "Group ID",
+        "subject_id": "Subject ID",
+        "reason": "Comment",
+    }
+    help_texts = {
+        "dead_letter_id": "A legal hold names one letter, one group or one subject.",
+        "group_id": "Keeps the group's current and future letters.",
+        "subject_type": "Such as “order”. Keeps the subject's current and future letters.",
+        "subject_id": "Such as “1042”.",
+        "reason": "Why the letters must be retained.",
+    }
 
     def get_sources(self, obj: LegalHold) -> list[str] | None:
         """A hold on a group or subject also covers the letters that any source adds to it later."""

@@ -53,6 +53,7 @@ class SourceLimitAdmin(AuditedAdmin):
     actions = None  # Deleting a limit grants permissions, which the page for a single limit explains.
     ordering = ("id",)
     list_display = ("auth_group", "source_names")
+    help_texts = {"auth_group": "The group of users whose permissions are limited."}
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         # Moving a limit to another group would lift it from the first.

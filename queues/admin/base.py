@@ -1,6 +1,6 @@
 """A read-only ModelAdmin for large tables, and display columns that mask secrets."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
@@ -8,12 +8,13 @@ from django.contrib.admin.utils import display_for_value
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth import get_permission_codename
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.db.models import CharField, Model, Q, QuerySet, TextField
+from django.db.models import BooleanField, CharField, Model, Q, QuerySet, TextField
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
+from queues.admin.texts import HELP_TEXTS, LABELS
 from queues.conf import dead_letter_store
 from queues.core.messages import find_stream_ids
 from queues.masking.text import mask_and_truncate, mask_text
@@ -25,6 +26,13 @@ MAX_LINE = 120
 """Maximum characters of a text field in a change list."""
 
 EMPTY = "-"
+
+INTERNAL_FIELDS = frozenset({
+    "aggregate_type", "chain_emitted_at", "claimed_at", "commit_sequence", "envelope_type", "flags", "handler_name",
+    "is_event", "lease_token", "origin_commit_sequence", "origin_service_id", "partition_number", "priority",
+    "published_at", "recovery_item_id", "source_commit_sequence", "source_service_id", "status",
+})  # fmt: skip
+"""Columns of the queue tables that tell a reader nothing. Most exist only to match Whizbang's schema."""
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]
@@ -41,8 +49,12 @@ class ReadOnlyAdmin(_Admin):
     Attributes:
         deferred_fields: Large or sensitive fields that are neither loaded nor displayed.
         search_fields: Indexed fields. Unlike in Django's default search, only exact values match.
+        labels: By field name, for lists, forms and read-only pages. Other fields keep their form's or model's label.
+        help_texts: Likewise, and also by the name of a display method.
     """
 
+    labels: Mapping[str, Any] = LABELS
+    help_texts: Mapping[str, Any] = HELP_TEXTS
     deferred_fields: Sequence[str] = ()
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
@@ -54,10 +66,13 @@ class ReadOnlyAdmin(_Admin):
 
     def __init__(self, model: type[Model], admin_site: admin.AdminSite) -> None:
         super().__init__(model, admin_site)
-        if not self.search_help_text:
-            names = " or ".join(name.replace("_", " ") for name in self.search_fields)
-            names = names.replace("stream id", "stream name or id")
-            self.search_help_text = f"Search by exact {names}."  # type: ignore[misc]
+        # On a read-only page, Django would ignore the texts of the fields that a form declares.
+        fields = self.form.base_fields.items()
+        self.labels = {**{name: field.label for name, field in fields if field.label}, **self.labels}
+        self.help_texts = {**{name: field.help_text for name, field in fields if field.help_text}, **self.help_texts}
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        return super().get_form(request, obj, change, **{"labels": self.labels, "help_texts": self.help_texts} | kwargs)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """Refuse a user who may not view the rows. Django would say whether a row exists, or offer to delete it."""
@@ -77,7 +92,8 @@ class ReadOnlyAdmin(_Admin):
         """Change loaded rows in memory before they are displayed."""
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
-        names = [getattr(list_filter, "parameter_name", list_filter) for list_filter in self.list_filter]
+        filters = [entry[0] if isinstance(entry, tuple) else entry for entry in self.list_filter]
+        names = [getattr(list_filter, "parameter_name", list_filter) for list_filter in filters]
         return any(lookup in (name, f"{name}__exact", f"{name}__isnull") for name in names)
 
     def get_search_results(
@@ -106,18 +122,22 @@ class ReadOnlyAdmin(_Admin):
         return condition
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        fields = [field for field in self.opts.concrete_fields if field.name not in self.deferred_fields]
+        hidden = INTERNAL_FIELDS.union(self.deferred_fields)
+        fields = [field for field in self.opts.concrete_fields if field.name not in hidden]
         names = [field.attname for field in sorted(fields, key=lambda field: not field.primary_key)]
-        return self.mask_text_fields(names)
+        return self.build_columns(names)
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        return self.mask_text_fields(self.list_display, MAX_LINE)
+        return self.build_columns(self.list_display, MAX_LINE)
 
-    def mask_text_fields(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
-        """Replace the names of text fields, which a sender may control, with masked columns."""
-        fields = self.opts.concrete_fields
-        texts = {field.name for field in fields if isinstance(field, CharField | TextField) and not field.choices}
-        return [masked(name, limit=limit) if name in texts else name for name in names]
+    def build_columns(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
+        """Replace the names of text fields, which a sender may control, and of relabelled fields with columns."""
+        columns = {
+            field.name: _build_column(field, self.labels.get(field.name, field.verbose_name), limit)
+            for field in self.opts.concrete_fields
+            if _is_free_text(field) or field.name in self.labels
+        }
+        return [columns.get(name, name) for name in names]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return self.get_fields(request, obj)
@@ -139,15 +159,23 @@ class ReadOnlyAdmin(_Admin):
         return False
 
 
-def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
-    """Return an admin column that displays a text field, masked and truncated."""
+def _is_free_text(field: Any) -> bool:
+    return isinstance(field, CharField | TextField) and not field.choices
 
-    @admin.display(description=label or name.replace("_", " "))
-    def column(row: Any) -> str:
-        text = getattr(row, name)
-        return EMPTY if text is None else mask_and_truncate(text, limit)
 
-    column.__name__ = name  # The admin derives the column's CSS class from it.
+def _build_column(field: Any, label: Any, limit: int) -> Any:
+    """Return an admin column that displays a field under a label. Text is masked and truncated."""
+
+    @admin.display(description=label, boolean=isinstance(field, BooleanField))
+    def column(row: Any) -> Any:
+        value = getattr(row, field.name)
+        if isinstance(field, BooleanField):
+            return value
+        if field.choices:  # A value need not be among them, as with a connector's name for a source.
+            value = dict(field.flatchoices).get(value, value)
+        return display_for_value(mask_and_truncate(value, limit) if isinstance(value, str) else value, EMPTY)
+
+    column.__name__ = field.name  # The admin derives the column's CSS class from it.
     return column
 
 

@@ -17,6 +17,8 @@ BODY_FIELDS = ("event_data", "metadata", "scope", "envelope_raw", "failure_detai
 class QueueTableAdmin(ReadOnlyAdmin):
     """Base admin for the queue tables. Lists are ordered by id, because an extra index would slow down writes."""
 
+    search_help_text = "Search by an exact message ID, or by a stream's name or ID."
+
     def prepare_rows(self, rows: Sequence[Any]) -> None:
         hide_secrets(self.opts.db_table, rows, "pk", "error")
 
@@ -28,7 +30,9 @@ class QueueTableAdmin(ReadOnlyAdmin):
         """Display the lease and the blocking letter of the message's stream."""
         columns = ("due_at", "instance_id", "lease_expiry", "held_by", "version")
         queryset = Stream.objects.filter(queue=self.get_queue_name(row), stream_id=row.stream_id)
-        return table(("due", "leased by", "until", "blocked by", "version"), list(queryset.values_list(*columns)))
+        return table(
+            ("due at", "worker", "claimed until", "blocked by", "version"), list(queryset.values_list(*columns))
+        )
 
     def get_queue_name(self, row: Any) -> str:
         """Return the queue name that `wh_streams` uses for this message."""
@@ -79,7 +83,7 @@ class PerspectiveEventAdmin(QueueTableAdmin):
     def get_queue_name(self, row: PerspectiveEvent) -> str:
         return f"{row._meta.db_table}:{row.perspective_name}"
 
-    @admin.display(description="perspective cursor")
+    @admin.display(description="progress")
     def cursor(self, row: PerspectiveEvent) -> str:
         """Return the cursor of the row's perspective in the event's stream."""
         event = StoredEvent.objects.only("stream_id").filter(pk=row.event_id).first()

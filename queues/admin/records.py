@@ -23,7 +23,7 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
     columns = ("perspective_name", "version", "last_event_id", "processed_at", "error")
     cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
     return table(
-        ("perspective", "version", "last event", "at", "error"),
+        ("perspective", "version", "last event", "applied at", "error"),
         [(*rest, mask_and_truncate(error or "", MAX_LINE)) for *rest, error in cursors],
     )
 
@@ -32,13 +32,14 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
 class StoredEventAdmin(ReadOnlyAdmin):
     deferred_fields = ("event_data", "metadata", "scope", "envelope_raw")
     search_fields = ("event_id", "stream_id", "aggregate_id")
+    search_help_text = "Search by an exact event or aggregate ID, or by a stream's name or ID."
     ordering = ("-event_id",)
     list_display = ("event_id", "event_type", "stream_id", "version", "created_at")
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "cursors"]
 
-    @admin.display(description="perspective cursors")
+    @admin.display(description="progress of perspectives")
     def cursors(self, event: StoredEvent) -> str:
         """Return how far each perspective is in the event's stream."""
         return cursor_table(PerspectiveCursor.objects.filter(stream_id=event.stream_id))
@@ -48,6 +49,7 @@ class StoredEventAdmin(ReadOnlyAdmin):
 class DeliveryLogAdmin(ReadOnlyAdmin):
     deferred_fields = ("failure_detail",)
     search_fields = ("message_id",)
+    search_help_text = "Search by an exact message ID."
     ordering = ("-id",)
     list_display = (
         "logged_at", "source", "message_id", "attempt", "outcome", "duration_ms", "generation",

@@ -117,5 +117,5 @@ def test_group_page_shows_fingerprints_and_counts(clients, rows):
 
 
 def test_queue_pages_show_cursor_and_stream(clients, rows):
-    for model, expected in ((StoredEvent, "totals"), (PerspectiveEvent, "totals"), (InboxMessage, "leased by")):
+    for model, expected in ((StoredEvent, "totals"), (PerspectiveEvent, "totals"), (InboxMessage, "blocked by")):
         assert expected in clients["Operators"].get(admin_url(model, "change", rows[model])).content.decode()
