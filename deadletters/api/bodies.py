@@ -173,7 +173,7 @@ class NewRun(CommentBody):
 
 class PlanOptions(Body):
     canary = serializers.IntegerField(required=False, help_text="Letters to try first. 0 for no canary.")
-    ramp = serializers.FloatField(required=False, help_text="Window growth factor. 0 opens the window at once.")
+    ramp = serializers.FloatField(required=False, help_text="Letters to send for each success. 0 for full speed.")
     rate = serializers.FloatField(help_text="Maximum letters per second.", **CLEARABLE)
     in_flight = serializers.IntegerField(required=False, help_text="Maximum letters awaiting an outcome.")
     stop_failures = serializers.IntegerField(help_text="Failures that stop the run. Null for never.", **CLEARABLE)

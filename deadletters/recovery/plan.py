@@ -140,7 +140,7 @@ class Plan:
         else:
             parts = [_("no canary")]
         if self.canary and self.ramp:
-            parts.append(_("growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
+            parts.append(_("then %(count)s more for each success") % {"count": f"{self.ramp:g}"})
         if self.rate:
             parts.append(_("%(rate)s per second") % {"rate": f"{self.rate:g}"})
         parts.append(_("at most %(count)s at a time") % {"count": f"{self.in_flight:,}"})

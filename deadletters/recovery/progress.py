@@ -198,8 +198,7 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
 
 
 def format_duration(seconds: float) -> str:
-    """Format a duration in a single unit, such as "90 min" or "3 d"."""
-    for unit, unit_seconds, minimum in (("d", 86_400, 2), ("h", 3_600, 2), ("min", 60, 1)):
-        if seconds >= minimum * unit_seconds:
-            return format_time_unit(f"{seconds / unit_seconds:,.0f}", unit)
-    return format_time_unit(f"{seconds:,.0f}", "s")
+    """Round a duration to the largest unit that it has two of, such as "90 min" or "3 d". Must match times.js."""
+    units = (("d", 86_400), ("h", 3_600), ("min", 60))
+    unit, size = next(((unit, size) for unit, size in units if seconds >= 2 * size), ("s", 1))
+    return format_time_unit(f"{int(seconds / size + 0.5):,}", unit)  # round() would round a half to even.

@@ -24,7 +24,6 @@ from deadletters.base.filters import SOURCES, STATUSES, reason_name
 from deadletters.base.filters.base import ListFilter
 from deadletters.base.labels import (
     display_name,
-    format_time_unit,
     get_label,
     get_reason_title,
     get_title,
@@ -35,6 +34,7 @@ from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.contents.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.recovery.progress import format_duration
 from deadletters.shortcuts import get_subject_url
 from deadletters.triage.letters.actions import BULK_ACTIONS, Action
 from deadletters.triage.letters.descriptions import described, group_title
@@ -78,16 +78,8 @@ def ago(timestamp: datetime, now: datetime) -> str:
     """Return "5 min ago" or "in 3 h". Up to a minute in the future counts as "just now", because of clock skew."""
     seconds = int((now - timestamp).total_seconds())
     if seconds < -60:
-        return _("in %(span)s") % {"span": format_age(-seconds)}
-    return _("%(span)s ago") % {"span": format_age(seconds)} if seconds > 0 else _("just now")
-
-
-def format_age(seconds: int) -> str:
-    """Format a duration in its largest whole unit."""
-    for unit, size in (("d", 86400), ("h", 3600), ("min", 60)):
-        if seconds >= size:
-            return format_time_unit(f"{seconds // size:,}", unit)
-    return format_time_unit(seconds, "s")
+        return _("in %(span)s") % {"span": format_duration(-seconds)}
+    return _("%(span)s ago") % {"span": format_duration(seconds)} if seconds > 0 else _("just now")
 
 
 @register.simple_tag

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.base.filters import CursorPage
-from deadletters.templatetags.deadletters import format_age
+from deadletters.recovery.progress import format_duration
 from deadletters.templatetags.deadletters_groups import sparkline_path
 from deadletters.triage.queues.queries.depth import COUNT_CAP, Depth
 from deadletters.triage.queues.queries.lanes import Lane
@@ -87,7 +87,7 @@ def is_all_streams(stream_id: UUID | None) -> bool:
 @register.filter
 def age(since: datetime, now: datetime) -> str:
     """Format the time that has passed, such as "5 min"."""
-    return format_age(max(int((now - since).total_seconds()), 0))
+    return format_duration(max(int((now - since).total_seconds()), 0))
 
 
 @register.filter

@@ -29,9 +29,12 @@ def test_relative_times_advance(open_page):
     page.clock.install()
     sign_in(page, "olga")
 
-    page.clock.fast_forward("03:30:00")
+    page.clock.fast_forward("05:50:00")
 
-    expect(page.locator("[data-row] time")).to_have_text("3 h ago")
+    expect(page.locator("[data-row] time")).to_have_text("6 h ago")
+
+    page.clock.fast_forward("30:00:00")
+    expect(page.locator("[data-row] time")).to_have_text("36 h ago")
 
 
 def test_chosen_theme_overrides_the_system_theme_after_a_reload(open_page):

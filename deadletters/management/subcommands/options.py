@@ -103,7 +103,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group = parser.add_argument_group("recovery plan")
     group.add_argument("--canary", type=int, help=f"letters to try first; 0 for none (default: {default.canary})")
     group.add_argument(
-        "--ramp", type=float, help=f"window growth factor; 0 opens it at once (default: {default.ramp:g})"
+        "--ramp", type=float, help=f"letters to send per success; 0 for full speed (default: {default.ramp:g})"
     )
     group.add_argument("--rate", type=float, help="maximum letters per second (default: unlimited)")
     group.add_argument(

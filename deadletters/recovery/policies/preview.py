@@ -166,7 +166,7 @@ class Preview:
         slow, fast = count_sends(policy, 1), count_sends(policy, 0.5)
         durations = [format_duration(seconds) for seconds in sorted([fast.seconds, slow.seconds])]
         yield ngettext(
-            "A letter that keeps failing is sent %(times)s time, %(duration)s after its failure, and is then held.",
+            "A letter that keeps failing is sent once, %(duration)s after its failure, and is then held.",
             "A letter that keeps failing is sent %(times)s times over %(duration)s, and is then held.",
             fast.times,
         ) % {"times": _format_range(f"{slow.times:,}", f"{fast.times:,}"), "duration": _format_range(*durations)}

@@ -75,8 +75,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         required=False,
     )
     ramp = forms.FloatField(
-        label=_("Growth factor"),
-        help_text=_("How fast the run speeds up as letters are recovered. 0 for full speed after the canaries."),
+        label=_("Letters per success"),
+        help_text=_("How many more to send for each recovered letter. 0 for full speed after the canaries."),
         min_value=0,
         max_value=plan.MAX_RAMP,
         required=False,

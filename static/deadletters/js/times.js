@@ -4,21 +4,22 @@
   const { strings } = deadletters;
 
   const REFRESH_MS = 15000;
-  const UNITS = [[60, 1, "seconds"], [3600, 60, "minutes"], [86400, 3600, "hours"], [Infinity, 86400, "days"]];
+  const UNITS = [[86400, "days"], [3600, "hours"], [60, "minutes"]];
   const localFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   // Relative times use the server's clock, because the client's may be wrong.
   const clockOffsetMs = Date.parse(strings.now) - Date.now();
 
   function formatRelative(timestamp) {
-    const seconds = Math.floor((Date.now() + clockOffsetMs - timestamp) / 1000);
+    const seconds = Math.trunc((Date.now() + clockOffsetMs - timestamp) / 1000);
     if (seconds < -60) return strings.future.replace("%s", formatDuration(-seconds));
     return seconds < 1 ? strings.justNow : strings.ago.replace("%s", formatDuration(seconds));
   }
 
+  // Must match format_duration() in Python.
   function formatDuration(seconds) {
-    const [, size, unit] = UNITS.find(([limit]) => seconds < limit);
-    return strings[unit].replace("%s", Math.floor(seconds / size).toLocaleString("en"));
+    const [size, unit] = UNITS.find(([length]) => seconds >= 2 * length) ?? [1, "seconds"];
+    return strings[unit].replace("%s", Math.round(seconds / size).toLocaleString("en"));
   }
 
   function localize(time) {

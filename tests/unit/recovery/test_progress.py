@@ -72,7 +72,7 @@ def test_estimate_uses_the_slower_rate() -> None:
 
 @pytest.mark.parametrize(
     ("seconds", "expected"),
-    [(0.2, "0 s"), (59, "59 s"), (90, "2 min"), (7199, "120 min"), (86_400, "24 h"), (1e6, "12 d")],
+    [(0.2, "0 s"), (59, "59 s"), (90, "90 s"), (150, "3 min"), (7199, "120 min"), (86_400, "24 h"), (1e6, "12 d")],
 )
 def test_duration_uses_a_single_unit(seconds: float, expected: str) -> None:
     assert format_duration(seconds) == expected

@@ -13,16 +13,18 @@ NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
     ("offset", "expected"),
     [
         (timedelta(days=-2000), "2,000 d ago"),
-        (timedelta(days=-1), "1 d ago"),
+        (timedelta(hours=-47), "47 h ago"),
+        (timedelta(minutes=-90), "90 min ago"),
         (timedelta(minutes=-59), "59 min ago"),
         (timedelta(seconds=-1), "1 s ago"),
         (timedelta(), "just now"),
         (timedelta(seconds=60), "just now"),
-        (timedelta(seconds=61), "in 1 min"),
+        (timedelta(seconds=61), "in 61 s"),
         (timedelta(hours=3), "in 3 h"),
+        (timedelta(hours=5, minutes=58), "in 6 h"),
         (timedelta(days=3), "in 3 d"),
         (timedelta(days=2000), "in 2,000 d"),
     ],
 )
-def test_ago_uses_largest_whole_unit(offset: timedelta, expected: str) -> None:
+def test_ago_rounds_to_a_unit_that_does_not_mislead(offset: timedelta, expected: str) -> None:
     assert ago(NOON + offset, NOON) == expected

@@ -338,7 +338,7 @@ def test_preview_says_when_its_count_did_not_finish(page_editor, monkeypatch):
     [
         ({}, "10 times over 4 h to 8 h", "10 × 4 = 40"),
         ({"first_delay_seconds": 6 * 3600}, "4 times over 24 h", "4 × 4 = 16"),
-        ({"first_delay_seconds": 2 * 86_400}, "1 time, 2 d after", "1 × 4 = 4"),
+        ({"first_delay_seconds": 2 * 86_400}, "once, 2 d after", "1 × 4 = 4"),
         ({"max_recoveries": 2**31 - 1, "first_delay_seconds": 0}, "1,440 times", "1,440 × 4 = 5,760"),
     ],
 )

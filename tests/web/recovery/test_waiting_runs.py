@@ -146,7 +146,7 @@ def test_letter_shows_its_sends_and_its_next_time(page, run):
 
     response = page.get(letter.get_absolute_url())
 
-    assert get_text(response, "[data-sends]").startswith("Sent 1 of 10 times")
+    assert get_text(response, "[data-sends]").startswith("Sent 1 of 10 recoveries")
     assert "outages" in get_text(response, "[data-sentence]")
     assert select(response, "[data-wait=scheduled] time")[0]["datetime"] == letter.next_recovery_at.isoformat()
 

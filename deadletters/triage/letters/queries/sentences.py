@@ -135,8 +135,8 @@ def _describe_policy(wait: LetterDecision) -> str:
         return ""
     if wait.decision is Decision.SCHEDULED:
         sentence = ngettext(
-            "The policy “%(policy)s” will send the task again, at most %(limit)s time in all.",
-            "The policy “%(policy)s” will send the task again, at most %(limit)s times in all.",
+            "The policy “%(policy)s” will send the task again, up to its limit of %(limit)s recovery.",
+            "The policy “%(policy)s” will send the task again, up to its limit of %(limit)s recoveries.",
             limit,
         )
     elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_out_of_time):

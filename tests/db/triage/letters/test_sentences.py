@@ -70,11 +70,11 @@ def test_policy_and_its_limit_are_named():
     RecoveryPolicy.objects.filter(pk=get_decisions()[0].policy_id).update(name="Mail", max_recoveries=7)
 
     assert "“Mail”" in describe(letter)
-    assert "7 times" in describe(letter)
+    assert "7 recoveries" in describe(letter)
 
 
 @pytest.mark.parametrize(
-    ("sends", "hours", "expected"), [(7, 1, "limit of 7"), (2, 24, "after a day"), (2, 1, "has ended")]
+    ("sends", "hours", "expected"), [(7, 1, "reached its limit of 7"), (2, 24, "after a day"), (2, 1, "has ended")]
 )
 def test_end_of_automation_says_which_limit_was_reached(sends, hours, expected):
     due_since = timezone.now() - timedelta(hours=hours)
