@@ -179,9 +179,9 @@ class Preview:
         failures = load_section("policy attempts", self._list_matches).value or {}
         attempts = max(failures.values(), default=0)
         if not attempts:
-            return _("Each recovery gets the task's own retries.")
+            return _("A recovery can use the task's own retries.")
         return _(
-            "Each recovery gets the task's own retries. Attempts seen so far: up to %(attempts)s."
+            "A recovery can use the task's own retries. Attempts seen so far: up to %(attempts)s."
             " That makes up to %(sends)s × %(attempts)s = %(total)s more attempts."
         ) % {"attempts": f"{attempts:,}", "sends": f"{sends:,}", "total": f"{sends * attempts:,}"}
 
