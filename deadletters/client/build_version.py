@@ -7,7 +7,7 @@ import hashlib
 import subprocess
 from pathlib import Path
 
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 """The release that this code is, or will become."""
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -16,7 +16,7 @@ GENERATED = {"__pycache__", "dist"}
 
 
 def compute_version() -> str:
-    """Return `VERSION` in an unchanged checkout of its tag, and otherwise one such as "0.4.0.dev1798331876+h3f9a0c1d".
+    """Return `VERSION` in an unchanged checkout of its tag, and otherwise one such as "0.5.0.dev1798331876+h3f9a0c1d".
 
     The time of the commit orders the versions. The digest of the source files tells them apart, even without Git.
     """
