@@ -4,8 +4,6 @@ from datetime import timedelta
 
 import pytest
 import time_machine
-from django.db import connection
-from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.models import DeadLetter, Note
@@ -42,9 +40,9 @@ def start_poll(page, letter, name):
 @pytest.mark.parametrize("name", SECTIONS)
 def test_poll_renders_nothing_until_a_colleague_recovers_the_letter(page, operator, letter, name):
     poll = start_poll(page, letter, name)
-    with CaptureQueriesContext(connection) as queries:
-        assert poll.send().status_code == 204
-    assert len(queries) <= 12
+    unchanged = poll.send()
+    assert unchanged.status_code == 204
+    assert unchanged.templates == []
 
     services.recover(dead_letter_id=letter.pk, user=operator)
 

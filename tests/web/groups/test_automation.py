@@ -191,17 +191,17 @@ def test_group_with_a_policy_offers_to_change_it_instead_of_adding_one(lead, pol
     response = open_group(lead)
 
     assert policy.name in get_text(response, "[data-policy]")
-    assert get_links(response, "[data-policy] .button") == [get_url("policy_edit", policy.pk)]
+    assert get_links(response, "[data-policy] > a") == [get_url("policy_edit", policy.pk)]
     assert not select(response, f"#automation a[href^='{get_url('policy_add')}']")
 
 
-@pytest.mark.parametrize(("task", "is_primary"), [("billing.mail", False), ("billing.charge", True)])
-def test_recovering_by_hand_is_secondary_while_a_policy_recovers(lead, policy, task, is_primary):
+@pytest.mark.parametrize("task", ["billing.mail", "billing.charge"])
+def test_recover_is_the_one_main_action_with_or_without_a_policy(lead, policy, task):
     RemoteWorker().fail(type=task)
 
-    (button,) = select(open_group(lead), ".group-actions [data-key=r]")
+    (button,) = select(open_group(lead), ".primary:not(details *)")
 
-    assert ("primary" in button.get("class", [])) == is_primary
+    assert button["data-key"] == "r"
 
 
 def test_mixed_group_offers_a_policy_for_the_task_that_has_none(lead, policy):
@@ -222,4 +222,4 @@ def test_policy_is_only_named_to_users_who_cannot_change_it(lead, signed_in, pol
 
     for client in (lead, signed_in(create_user("otto", "Operators"))):
         (named,) = select(open_group(client), "[data-policy]")
-        assert not select(named, ".button")
+        assert not select(named, "[data-policy] > a")

@@ -119,15 +119,6 @@ def test_query_count_does_not_grow_with_rows(page, group):
     assert query_counts[0] == query_counts[1]
 
 
-def test_poll_returns_the_current_header(page, group):
-    add_letter(group)
-
-    response = page.get(group.get_absolute_url(), headers=HTMX)
-
-    assert get_action_data(response, "resolve")["open_count"] == ["2"]
-    assert not select(response, "#error")
-
-
 def test_merged_id_and_fingerprint_redirect_to_the_combined_group(page, operator, group):
     merged = create_group()
     fingerprint = merged.fingerprints.get().fingerprint

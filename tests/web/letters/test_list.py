@@ -14,6 +14,7 @@ from deadletters.triage.letters.queries import counts, listing
 from tests.support.factories import NOON, create_letter
 from tests.support.html import HTMX, get_links, get_text, select, select_one
 from tests.support.listing import get_row_ids, list_ids
+from tests.support.polls import Poll
 
 pytestmark = pytest.mark.django_db
 
@@ -194,21 +195,21 @@ def test_recover_button_counts_only_open_and_held_letters(page):
 
 def test_poll_counts_new_letters_that_match_the_filter(page):
     create_letter(dead_lettered_at=NOON)
-    poll_url = select_one(page.get("/letters/"), "#new-letters")["hx-get"]
-    assert not get_text(page.get(poll_url, headers=HTMX))
+    poll = Poll.find(page, "/letters/", "#new-letters")
+    assert not get_text(poll.send())
 
     for status in (RecoveryStatus.PENDING, RecoveryStatus.PENDING, RecoveryStatus.HELD):
         create_letter(dead_lettered_at=NOON + timedelta(seconds=1), status=status)
 
-    assert "2" in get_text(page.get(poll_url, headers=HTMX), "a")
+    assert "2" in get_text(poll.send(), "a")
 
 
 @pytest.mark.parametrize("days", [[3000], [3000, -1]], ids=["alone", "with an older letter"])
 def test_future_dated_letter_does_not_hide_new_letters(page, days):
     for offset in days:
         create_letter(dead_lettered_at=timezone.now() + timedelta(days=offset))
-    poll_url = select_one(page.get("/letters/"), "#new-letters")["hx-get"]
+    poll = Poll.find(page, "/letters/", "#new-letters")
 
     create_letter(dead_lettered_at=timezone.now())
 
-    assert page.get(poll_url, headers=HTMX).context["count"] == 1
+    assert poll.send().context["count"] == 1

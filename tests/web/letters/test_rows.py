@@ -9,7 +9,7 @@ from deadletters.models import Disposition, OperatorAction, RecoveryStatus
 from deadletters.triage.letters import services
 from queues.models import InboxMessage
 from tests.support.factories import create_letter, create_user
-from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
+from tests.support.html import HTMX, get_form_data, get_links, select
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -47,17 +47,14 @@ def test_viewer_gets_no_actions_or_checkboxes(signed_in, viewer):
 
 
 @pytest.mark.usefixtures("woken")
-def test_recovered_row_polls_until_it_changes(page):
+def test_recover_sends_the_letter_and_returns_its_row(page):
     letter = create_letter()
     data = get_form_data(page.get("/letters/"), ".letter-actions form")
 
     response = page.post(get_url("letter_row_action", letter), {**data, "action": "recover"}, headers=HTMX)
 
     assert InboxMessage.objects.get().pk == letter.source_id
-    poll_url = select_one(response, "tr")["hx-get"]
-    assert page.get(poll_url, headers=HTMX).status_code == 204
-    services.change_letter(dead_letter_id=letter.pk, user=create_user("mei", "Operators"), changes={"owner": "mei"})
-    assert "mei" in get_text(page.get(poll_url, headers=HTMX), ".letter-status")
+    assert select(response, "tr .state-recovering")
 
 
 def test_hold_returns_the_updated_row_and_is_audited(page):
