@@ -2,11 +2,13 @@
 
 import os
 import socket
+import threading
 from collections.abc import Callable, Iterator
 
 import pytest
 from django.contrib.auth.models import User
 from django.core.servers.basehttp import WSGIRequestHandler
+from django.core.signals import request_started
 from django.db import connections
 from django.test import override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
@@ -58,7 +60,22 @@ def chromium() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def open_page(chromium: Browser, live_server) -> Iterator[Callable[..., Page]]:
+def _finish_requests(live_server, transactional_db) -> Iterator[None]:
+    """Let the server finish a page's last poll before the database is emptied, or it could write into the next test."""
+    threads: set[threading.Thread] = set()
+
+    def on_start(**_kwargs) -> None:
+        threads.add(threading.current_thread())
+
+    request_started.connect(on_start)
+    yield
+    request_started.disconnect(on_start)
+    for thread in threads - {threading.current_thread()}:
+        thread.join(WAIT_MS / 1000)  # The server has a thread for each connection, which the browser has closed.
+
+
+@pytest.fixture
+def open_page(chromium: Browser, live_server, _finish_requests) -> Iterator[Callable[..., Page]]:
     """Return a function that opens a page in a new browser context. It takes the options of `new_context()`."""
     contexts: list[BrowserContext] = []
     errors: list[str] = []
