@@ -1,5 +1,7 @@
 """A week of history for the demo: incidents, deployments, notes and finished recovery runs.
 
+It ends with a bad deploy that needs a person, an outage that the default policies recover, and messages that retry.
+
 The errors come from the demo's real handlers and tasks. The letters are dead-lettered and recovered by the same SQL
 functions as in production, which accept the current time as an argument.
 """
@@ -80,6 +82,8 @@ EARLIER_BUILDS = {
 }
 """The time since each build was deployed."""
 CURRENT_BUILD_AGE = timedelta(minutes=45)
+RECOVERY_DELAY = timedelta(minutes=2)
+"""The time until the scheduled recoveries are due, in which a visitor can sign in and see them waiting."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -151,13 +155,16 @@ INCIDENTS = (
         ticket="SHOP-412",
         note="The receipt template still used {title}. It has been corrected, so these can be recovered.",
     ),
+    # The README and the tutorial name one of these orders. Its number depends on the incidents up to here.
     Incident(
         message_type="shop.CalculateTax",
         scenario="expired tax rate",
         count=72,
         age=CURRENT_BUILD_AGE - timedelta(minutes=2),
-        duration=CURRENT_BUILD_AGE - timedelta(minutes=3),
+        duration=timedelta(minutes=30),
         country="NO",
+        owner="tomasz",
+        note="Today's deploy shipped last year's rates for Norway. I have reloaded them, so these can be recovered.",
     ),
     Incident(
         message_type="shop.ChargeCard",
@@ -170,7 +177,23 @@ INCIDENTS = (
     Incident(message_type="shop.ReserveStock", scenario="out of stock", count=14),
     Incident(message_type="shop.ShipOrder", scenario="no address", count=9, owner="mei", ticket="SHOP-371"),
     Incident(message_type="shop.DeclareGoods", scenario="no tariff", count=5, country="JP"),
+    Incident(
+        message_type="shop.SendReceipt",
+        scenario="mail server down",
+        count=24,
+        age=timedelta(minutes=3),
+        duration=timedelta(minutes=3),
+    ),
 )
+RETRYING = Incident(
+    message_type="shop.ShipOrder",
+    scenario="carrier throttles",
+    count=12,
+    age=timedelta(minutes=5),
+    duration=timedelta(minutes=2),
+)
+RETRYING_ATTEMPTS = 20
+"""With the default backoff, these take about an hour."""
 TASK_INCIDENT = Incident(
     message_type=book_revenue.name,
     scenario="success",
@@ -232,9 +255,12 @@ def create_history() -> int:
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
     _count_runs(database_now())  # A death has the time of its report, which may be in the next hour.
 
-    # Otherwise the schedule would recover most of the history as soon as the demo starts.
+    for order, _ in _generate_failures(RETRYING, random, now):
+        send(RETRYING.message_type, order, stream=get_stream(order), max_attempts=RETRYING_ATTEMPTS)
+
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
-    scheduled.update(next_recovery_at=Now() + timedelta(hours=6))
+    scheduled.update(next_recovery_at=Now() + RECOVERY_DELAY)
+    # Otherwise the retry after a deploy would recover most of the history as soon as the demo starts.
     Generation.objects.update(next_scan_at=Now() + timedelta(hours=6))
     update_groups()
     update_index()

@@ -1,9 +1,12 @@
 """The demo's week of history."""
 
+import re
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from django.db.models import Max, Min
+from django.utils import timezone
 
 from deadletters.models import (
     DeadLetter,
@@ -15,10 +18,12 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
+from deadletters.reports.backlog import get_backlog
 from deadletters.standalone.demo.history import (
     BANK_OUTAGE_HOURS,
     INCIDENTS,
     KILLED_REPORTS,
+    RETRYING,
     TASK_INCIDENT,
     create_history,
 )
@@ -29,8 +34,10 @@ from tests.support.html import select
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
+ROOT = Path(__file__).parents[3]
 
-def test_history_spans_a_week_and_can_be_recovered(operator, settings, client) -> None:
+
+def test_history_spans_a_week(operator, settings, client) -> None:
     connectors = {"celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector"}}
     settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": connectors}
 
@@ -52,11 +59,26 @@ def test_history_spans_a_week_and_can_be_recovered(operator, settings, client) -
     assert all(select(page, "[data-rate]") and not select(page, "[data-partial]") for page in pages)
     assert set(RecoveryRun.objects.values_list("state", flat=True)) == {RunState.FINISHED}
     assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
-    assert not InboxMessage.objects.filter(message_type__startswith="shop.").exists()
+    assert InboxMessage.objects.filter(message_type__startswith="shop.").count() == RETRYING.count
     assert create_history() == 0
 
-    letter = DeadLetter.objects.filter(error_line__contains="RateExpired").latest("dead_lettered_at")
-    services.recover(dead_letter_id=letter.pk, user=operator)
+
+def test_demo_starts_as_the_readme_and_the_tutorial_say(operator) -> None:
+    create_history()
     drain()
-    letter.refresh_from_db()
-    assert letter.recovery_status == RecoveryStatus.RECOVERED
+
+    backlog = get_backlog(now=timezone.now())
+    assert backlog.needing_person[0].group.title == "RateExpired"
+    assert backlog.automatic[0].group.title == "SMTPConnectError [421]"
+    outage = DeadLetter.objects.filter(error_class="smtplib.SMTPConnectError")
+    assert not outage.exclude(next_recovery_at__lt=timezone.now() + timedelta(minutes=3)).exists()
+    assert InboxMessage.objects.filter(failing_since__isnull=False).count() == RETRYING.count
+
+    texts = [(ROOT / name).read_text() for name in ("README.md", "docs/tutorial.md")]
+    (order_id,) = {re.findall(r"`order (\d+)`", text)[0] for text in texts}
+    subjects = DeadLetterSubject.objects.filter(type="order", id=order_id)
+    letters = DeadLetter.objects.filter(pk__in=subjects.values("dead_letter_id"))
+    assert "RateExpired" in letters.get().error_line
+    services.recover(dead_letter_id=letters.get().pk, user=operator)
+    drain()
+    assert letters.get().recovery_status == RecoveryStatus.RECOVERED

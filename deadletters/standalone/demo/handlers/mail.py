@@ -31,6 +31,8 @@ def _encode_subject(order: dict[str, Any]) -> bytes:
 
 
 def _deliver(order: dict[str, Any], text: str) -> None:
+    if order.get("scenario") == "mail server down":
+        raise smtplib.SMTPConnectError(421, "mail.example is not accepting connections")
     if order.get("scenario") == "mail refused":
         raise smtplib.SMTPRecipientsRefused({order["email"]: (550, b"5.1.1 no such user")})
     if order.get("scenario") == "mailbox full":
