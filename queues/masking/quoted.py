@@ -100,6 +100,8 @@ class Secrets:
         """Yield the offsets of the secrets. A rejected match is an empty span, so that the caller can count it."""
         if "… (truncated, " in text:  # Too little of a secret may be left to recognise it.
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
+        if not any(_may_quote(text, secret) for secret in self._spellings):
+            return
         messages = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
         with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
         has_ellipsis = _ELLIPSIS.search(messages)
@@ -157,6 +159,11 @@ def _spell(value: str) -> Iterable[str]:
     spellings |= {each.replace(mark, f"\\{mark}") for each in spellings for mark in "'\"/"}
     spellings |= {quote(data, safe) for safe in ("", "/", "!#$%&'()*+,/:;=?@[]")} | {quote_plus(data)}
     return spellings | set(map(escape_controls, spellings))
+
+
+def _may_quote(text: str, secret: str) -> bool:
+    """Return False if neither end of a secret can be in a text, even after line breaks have replaced its frames."""
+    return "\n" in secret or secret[:_PART_LENGTH] in text or secret[-_PART_LENGTH:] in text
 
 
 def _find_all(text: str, part: str) -> Iterator[Span]:

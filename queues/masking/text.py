@@ -6,12 +6,12 @@ MASK_KEYS and MASK_PATTERNS settings add to them, and MASK_EXEMPT_KEYS exempts f
 
 import re
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.conf import settings
 
@@ -40,6 +40,7 @@ _MAX_DECODINGS = 3
 """How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
 _MAX_PASSES = 4
 _MAX_PLAIN_LENGTH = 200
+_MIN_TRACE_LENGTH = 2_000
 _MAX_QUICK_LENGTH = 250_000
 _PRIVATE_KEY_MEMBERS = frozenset({"d", "p", "q", "dp", "dq", "qi", "k"})
 """The secret members of a JSON Web Key (RFC 7518)."""
@@ -241,11 +242,30 @@ def _find_secrets(text: str, rules: _Rules, budget: Budget) -> list[Span]:
     return spans
 
 
+class _Scan(NamedTuple):
+    """The result of the searches that read the whole of every text. Line breaks at its end make no difference."""
+
+    keys: Sequence[Span]
+    names: int
+    triggers: Mapping[str, int]
+
+
+def _scan(text: str, rules: _Rules) -> _Scan:
+    lowercase = fold_case(text)
+    return _Scan(tuple(find_keys(text)), len(rules.names.fragment.findall(lowercase)), count_triggers(lowercase))
+
+
+_scan_trace = lru_cache(maxsize=4)(_scan)
+"""A broker's letter has its stack trace twice: in a header and, without the last line break, as its error."""
+
+
 def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
-    spans = list(find_keys(text))
-    if _SYNTAX_CHARACTER.search(text):
-        lowercase = fold_case(text)
-        names, triggers = len(rules.names.fragment.findall(lowercase)), count_triggers(lowercase)
+    if not _SYNTAX_CHARACTER.search(text):
+        spans = list(find_keys(text))
+    else:
+        scan = _scan_trace if len(text) >= _MIN_TRACE_LENGTH else _scan
+        keys, names, triggers = scan(text.rstrip("\r\n"), rules)
+        spans, lowercase = list(keys), fold_case(text)
         budget.spend(names * _STEPS_PER_NAME + sum(triggers.values()) * _STEPS_PER_TRIGGER)
         spans += find_at_cuts(text)
         spans += find_by_syntax(text, lowercase, triggers)

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import islice
 
 ROOT_CAUSE_FRAMES = 3
 """Application frames that identify a root cause. Outer frames are unreliable because runtimes truncate stacks."""
@@ -63,7 +62,12 @@ def find_exception(lines: Sequence[str]) -> ParsedException:
 
 def with_frames(exception: ParsedException, frames: Iterable[str], limit: int = ROOT_CAUSE_FRAMES) -> ParsedException:
     """Return the exception with the first `limit` distinct frames, so that recursion depth does not matter."""
-    return replace(exception, frames=tuple(islice(dict.fromkeys(frames), limit)))
+    distinct: dict[str, None] = {}
+    for frame in frames:
+        distinct[frame] = None
+        if len(distinct) == limit:  # A generator then need not parse the other frames.
+            break
+    return replace(exception, frames=tuple(distinct))
 
 
 def split_path(path: str) -> list[str]:

@@ -38,10 +38,11 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
         if is_cause:
             root_cause = parse_exception_line(text.removeprefix("Caused by: "))
             stacks.append([])
-        elif method := find_application_method(text):
-            stacks[-1].append(_GENERATED_NUMBER.sub("", method))
+        else:
+            stacks[-1].append(text)
     # A cause omits the frames that it shares with its wrapper ("... 12 more"), so continue with the wrapper's.
-    return [with_frames(root_cause, (frame for stack in reversed(stacks) for frame in stack))]
+    methods = (find_application_method(line) for stack in reversed(stacks) for line in stack)
+    return [with_frames(root_cause, (_GENERATED_NUMBER.sub("", method) for method in methods if method))]
 
 
 def find_application_method(line: str) -> str:

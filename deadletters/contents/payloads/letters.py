@@ -218,7 +218,7 @@ def read_batch(
 ) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
     """Like `read_letters`, with one query, for letters that are known to fit in memory together."""
     fields = ("source_table", "message_type", "edited_version", "occurrence_count", "error_class", "error_code")
-    rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields))
+    rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields, "cause", "failure_reason"))
     try:
         with transaction.atomic():
             letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()

@@ -74,8 +74,8 @@ def describe_new_groups() -> int:
         newest = untitled.in_bulk(newest_ids)
         groups = list(dict.fromkeys([*(newest[pk] for pk in newest_ids if pk in newest), *groups]))
         del groups[DESCRIBE_BATCH_SIZE:]
-    for count, group in enumerate(groups, 1):
-        describe_group(group)
+    for count, group in enumerate(descriptions.describe_each(groups), 1):
+        group.save(update_fields=[*descriptions.FIELDS, "rules_version"])
         if time.monotonic() >= deadline:
             return count
     return len(groups)

@@ -1,11 +1,13 @@
 """Derive a group's title, pattern, location and sample text from the masked error of its sample letter."""
 
+from collections.abc import Iterator, Sequence
+
 from django.db.models import Exists, OuterRef
 from django.db.models.functions import Left
 
 from deadletters.contents.errors.error_lines import get_error_line
 from deadletters.contents.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
-from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, get_view_version
+from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, get_view_version, mask_letter, read_letters
 from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_error
 from deadletters.contents.payloads.secrets import hide_secrets
 from deadletters.models import DeadLetter, FailureGroup, Occurrence
@@ -59,12 +61,32 @@ def describe(group: FailureGroup, *, in_request: bool = False) -> None:
     _describe_error(group, sample or (group.sample_line, "", FailureReason.UNKNOWN), in_request=in_request)
 
 
+def describe_each(groups: Sequence[FailureGroup]) -> Iterator[FailureGroup]:
+    """Like `describe`, but read many samples with each query. Yields each group when it has been described."""
+    by_sample = {group.sample_letter_id: group for group in groups if group.sample_letter_id}
+    remaining = dict.fromkeys(groups)
+    for letter_id, letter in read_letters(list(by_sample)):
+        if isinstance(letter, DeadLetter):
+            group = by_sample[letter_id]
+            describe_masked_error(group, mask_letter(letter).error, letter.cause, letter.failure_reason)
+            del remaining[group]
+            yield group
+    for group in remaining:
+        describe(group)
+        yield group
+
+
 def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, int], *, in_request: bool) -> None:
     text, cause, reason = sample
     if text and group.sample_letter_id:
         hide = hide_in_letter_error if in_request else hide_secrets
         text = hide(group.sample_letter_id, text)
     text = text and mask_and_truncate(text, MAX_LENGTH_IN_REQUEST if in_request else MAX_FIELD_LENGTH)
+    describe_masked_error(group, text, cause, reason)
+
+
+def describe_masked_error(group: FailureGroup, text: str | None, cause: str | None, reason: int) -> None:
+    """Like `describe`, for a caller that has the sample's `MaskedLetter.error`."""
     error = compute_fingerprint(text, cause=cause or "", reason=reason)
     # An error without an exception type is titled with a real message, which is easier to read than its pattern.
     is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]

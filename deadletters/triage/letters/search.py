@@ -8,7 +8,7 @@ masks the row, so masking never delays a move.
 import re
 import time
 import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from hashlib import blake2b
@@ -149,11 +149,19 @@ def clear_index() -> None:
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
 
-def build_entries(letter_ids: Sequence[UUID], deadline: float) -> Iterator[LetterSearchEntry]:
-    """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline."""
+def build_entries(
+    letter_ids: Sequence[UUID], deadline: float, groups: Mapping[UUID | None, FailureGroup] | None = None
+) -> Iterator[LetterSearchEntry]:
+    """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline.
+
+    Also describes `groups`, given by the ID of their sample, which saves masking and parsing its error again.
+    """
     for letter_id, letter in read_letters(letter_ids, smallest_first=True):
         try:
-            entry = _build_hidden_entry(letter_id, letter) if isinstance(letter, Exception) else _build_entry(letter)
+            if isinstance(letter, Exception):
+                entry = _build_hidden_entry(letter_id, letter)
+            else:
+                entry = _build_entry(letter, groups.get(letter_id) if groups else None)
         except Exception as error:
             entry = _build_hidden_entry(letter_id, error)
         yield entry
@@ -206,7 +214,9 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     # Nothing is locked while letters are masked. `reset_at` is read first, so it shows any later change to a letter.
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
-    built = {entry.pk: entry for entry in build_entries(letter_ids, deadline)}
+    untitled = FailureGroup.objects.filter(title="", sample_letter_id__in=letter_ids)
+    groups = {group.sample_letter_id: group for group in untitled}
+    built = {entry.pk: entry for entry in build_entries(letter_ids, deadline, groups)}
     readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
@@ -219,14 +229,29 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
             unique_fields=["dead_letter_id"],
             update_fields=_ENTRY_FIELDS,
         )
+        _save_descriptions([groups[letter_id] for letter_id, _reset_at in unchanged if letter_id in groups])
     if not built:  # The letters were truncated, or deleted while the triggers were disabled.
         orphans = LetterSearchEntry.objects.filter(pk__in=letter_ids)
         return orphans.exclude(pk__in=DeadLetter.objects.filter(pk__in=letter_ids).values("pk")).delete()[0]
     return len(unchanged)
 
 
-def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
+def _save_descriptions(groups: Sequence[FailureGroup]) -> None:
+    """Save the descriptions of new groups, unless they are locked, or have got a title or another sample meanwhile."""
+    untitled = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if group.title], title="")
+    locked = set(untitled.select_for_update(skip_locked=True, no_key=True).values_list("pk", "sample_letter_id"))
+    FailureGroup.objects.bulk_create(
+        [group for group in groups if (group.pk, group.sample_letter_id) in locked],
+        update_conflicts=True,
+        unique_fields=["group_id"],
+        update_fields=[*descriptions.FIELDS, "rules_version"],
+    )
+
+
+def _build_entry(letter: DeadLetter, group: FailureGroup | None) -> LetterSearchEntry:
     view = mask_letter(letter)
+    if group:
+        descriptions.describe_masked_error(group, view.error, letter.cause, letter.failure_reason)
     error, payload = view.error or "", view.payload
     error_line = mask_error_line(error)
     lines = [error_line, *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
@@ -266,21 +291,25 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
 
 
 def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
+    # Indexing the samples of new groups also describes them.
+    new_samples = FailureGroup.objects.filter(pk__in=group_ids, title="").values("sample_letter_id")
+    new_ids = list(get_stale(LetterSearchEntry).filter(pk__in=new_samples).values_list("pk", flat=True))
+    indexed = _index_letters(new_ids, deadline) if new_ids else 0
     # A group's page takes its error from the sample's entry, which should not wait for a rebuild of all the others.
     rebuilt = get_stale(FailureGroup).filter(pk__in=group_ids)
     sample_ids = dict(rebuilt.values_list("pk", "sample_letter_id"))
     stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=sample_ids.values()).values_list("pk", flat=True))
-    indexed = 0
     for group_id in group_ids:
         if sample_ids.get(group_id) in stale_ids:
             indexed += _index_letters([sample_ids[group_id]], deadline)
         # One transaction for each group, because the roll-up waits for its lock.
         with transaction.atomic(), suppress(FailureGroup.DoesNotExist):
             group = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True).get(pk=group_id)
-            descriptions.refresh(group)
+            if not group.title or group.rules_version != get_view_version():
+                descriptions.refresh(group)
+                group.save(update_fields=[*descriptions.FIELDS, "rules_version"])  # A trigger resets the search text.
             texts = (mask_and_truncate(getattr(group, name) or "", MAX_INDEXED_LENGTH) for name in _GROUP_FIELDS)
             group.search_text = fold("\n".join(texts))
-            group.save(update_fields=[*descriptions.FIELDS, "rules_version"])  # A trigger resets the search text.
             group.save(update_fields=["search_text"])
             indexed += 1
         if time.monotonic() >= deadline:

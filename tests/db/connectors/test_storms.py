@@ -1,5 +1,7 @@
 """A source with many failures does its work once for each, and does not hold up the others."""
 
+from unittest.mock import Mock
+
 import pytest
 from django.db import connection
 from django.utils import timezone
@@ -14,9 +16,10 @@ from deadletters.connectors.importing import rows
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.models import DeadLetter, FailureGroup, Incident
 from deadletters.triage.groups import refingerprint, rollup
-from deadletters.triage.letters import search
+from deadletters.triage.letters import descriptions, search
 from deadletters.triage.letters.queries import listing
 from queues.db import fetch_value
+from queues.masking import text as masking
 from queues.upkeep import periodic
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.notifications import check_alerts
@@ -52,6 +55,44 @@ def test_trace_is_parsed_once_for_its_letter_and_once_for_its_search_entry(memor
     search.update_index()
     assert len(parsed) == 10
     assert search.get_current_entries().filter(error_line="shop.TaxException: order 3").exists()
+
+
+@pytest.fixture
+def long_traces(memory):
+    """Five letters in new groups. Each trace is in a header too."""
+    for number in range(5):
+        frames = "".join(f"\tat shop.Plan{number}.step{step}(Plan.java:1)\n" for step in range(500))
+        trace = f"shop.Storm{number}Exception: refused\n{frames}"
+        failure = Failure.from_stored(trace.strip(), None)
+        store_messages(memory, [build_message(identity=str(number), failure=failure, headers={"stacktrace": trace})])
+    fetch_value("SELECT deadletters_roll_up_groups(1000, 0)")
+    stack_traces.parse_error_text.cache_clear()
+    masking._scan_trace.cache_clear()
+
+
+@pytest.mark.parametrize("work", [search.update_index, rollup.describe_new_groups])
+def test_long_trace_is_scanned_once_and_only_its_first_frames_are_parsed(long_traces, monkeypatch, work):
+    find_keys, parse_frame = Mock(wraps=masking.find_keys), Mock(wraps=stack_traces.java.find_application_method)
+    monkeypatch.setattr(masking, "find_keys", find_keys)
+    monkeypatch.setattr(stack_traces.java, "find_application_method", parse_frame)
+
+    work()
+
+    assert sum("step499" in call.args[0] for call in find_keys.call_args_list) == 5
+    assert sum(call.args[0].startswith("at ") for call in parse_frame.call_args_list) == 5 * 3
+    assert set(FailureGroup.objects.values_list("title", flat=True)) == {f"Storm{n}Exception" for n in range(5)}
+
+
+def test_index_does_not_describe_a_group_by_a_sample_that_it_has_lost(long_traces, monkeypatch):
+    def replace_sample(*args, describe=descriptions.describe_masked_error):
+        describe(*args)
+        FailureGroup.objects.update(sample_letter_id=None, sample_line="ErasedError: gone")
+
+    monkeypatch.setattr(descriptions, "describe_masked_error", replace_sample)
+
+    search.update_index()
+
+    assert set(FailureGroup.objects.values_list("title", flat=True)) == {"ErasedError"}
 
 
 def test_traces_are_parsed_before_the_import_takes_its_locks(memory, monkeypatch):
