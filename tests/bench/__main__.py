@@ -49,6 +49,7 @@ ON_REQUEST = {
     "fleet_pages": "tests.bench.fleet_pages.fleet_pages",
     "growth": "tests.bench.growth.growth",
     "import_storm": "tests.bench.storms.import_storm",
+    "import_storm_cpu": "tests.bench.storms.import_storm_cpu",
     "kafka_import": "tests.bench.imports.kafka_import",
     "kafka_outbox": "tests.bench.outbox.kafka_outbox",
     "large_letters": "tests.bench.large_letters.large_letters",

@@ -90,21 +90,27 @@ def kafka_import(bench: Bench) -> None:
 
 def failure_cpu(bench: Bench) -> None:
     """The CPU time from a record of `kafka_import` to a searchable letter, against the checkout in BENCH_BASELINE."""
-    count = bench.size(5_000)
+    compare_until_searchable(bench, bench.size(5_000), build_spring_headers)
+
+
+def compare_until_searchable(bench: Bench, count: int, build_headers: Callable[[int], dict[str, bytes | str]]) -> None:
+    """Import, group and index the same records with each checkout, and compare their CPU times."""
     checkouts = find_checkouts()
 
     def measure_checkout(name: str) -> Sample:
         command = [sys.executable, "-P", str(Path(__file__).with_name("searchable.py")), broker.servers, str(count)]
         environment = os.environ | {"PYTHONPATH": str(checkouts[name])}
         output = subprocess.check_output(command, cwd=checkouts[name], env=environment, timeout=3600)
-        python_ms, postgres_ms, memory_mb = json.loads(output.splitlines()[-1])
-        print(f"    {name}: {python_ms:.2f} ms in Python, {postgres_ms:.2f} ms in PostgreSQL", flush=True)
+        python_ms, postgres_ms, elapsed_ms, memory_mb = json.loads(output.splitlines()[-1])
+        print(
+            f"    {name}: Python {python_ms:.2f}, PostgreSQL {postgres_ms:.2f}, elapsed {elapsed_ms:.2f} ms", flush=True
+        )
         return Sample(python_ms + postgres_ms, memory_mb)
 
     with run_kafka() as broker:
         broker.create_topic("orders-billing-replay")
         broker.create_topic("orders-dlt", PARTITIONS)
-        fill_topic(broker.servers, "orders-dlt", count)
+        fill_topic(broker.servers, "orders-dlt", count, build_headers)
         times = bench.measure("ms a letter", {name: partial(measure_checkout, name) for name in checkouts})
     if BASELINE in times:
         bench.check("this version / baseline", times[CURRENT] / times[BASELINE], at_most=0.5)

@@ -1,6 +1,6 @@
 """Import and index a topic in a temporary database, with the version of Deadletters that PYTHONPATH selects.
 
-Prints the CPU milliseconds for each record, in Python and in its PostgreSQL session, and the peak megabytes.
+Prints the milliseconds for each record (CPU in Python, CPU in its PostgreSQL session, elapsed) and the peak megabytes.
 This needs Linux, and PostgreSQL on the same machine.
 """
 
@@ -20,18 +20,25 @@ def read_cpu_seconds(process_id: int) -> float:
 
 
 def main(servers: str, count: int) -> None:
+    from deadletters.models import FailureGroup
+
     package = "deadletters.triage" if find_spec("deadletters.triage") else "deadletters"  # 0.3.0 had no `triage`.
     refingerprint, search = (import_module(f"{package}.{name}") for name in ("groups.refingerprint", "letters.search"))
 
     ((session_id,),) = execute("SELECT pg_backend_pid()")
-    python_start, postgres_start = time.process_time(), read_cpu_seconds(session_id)
+    clocks = (time.process_time, lambda: read_cpu_seconds(session_id), time.monotonic)
+    starts = [clock() for clock in clocks]
     import_kafka(servers, "orders-dlt", count)
-    refingerprint.update_groups()
-    search.update_index(3600)
-    seconds = [time.process_time() - python_start, read_cpu_seconds(session_id) - postgres_start]
+    for _ in range(count):  # Grouping has a time limit, and every version must do all of the work.
+        refingerprint.update_groups()
+        search.update_index(3600)
+        if not refingerprint.select_unchecked().exists():
+            break
+    seconds = [clock() - start for clock, start in zip(clocks, starts, strict=True)]
 
     assert execute("SELECT pg_backend_pid()") == [(session_id,)]
     assert search.get_current_entries().filter(text__contains="order").count() == count
+    assert not FailureGroup.objects.filter(title="").exists()
     print(json.dumps([*(1_000 * each / count for each in seconds), get_peak_megabytes()]))
 
 
