@@ -4,9 +4,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
+from django.db.models import Exists, OuterRef
+
 from deadletters.contents.errors.error_lines import mask_error_line
-from deadletters.lifecycle.policies.decisions import decide
-from deadletters.models import DeadLetter, Decision, DecisionKind
+from deadletters.lifecycle.policies.decisions import LetterDecision, decide
+from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.recovery import DeployRetry
 from deadletters.recovery.queries.runs import read_retry_errors
 from deadletters.triage.letters.queries.detail import get_secrets
@@ -26,6 +28,7 @@ class LetterWait:
         policy_id: The letter's policy, if that explains the wait.
         earlier_letter_id: The letter of its stream that has to go first.
         error: The masked error after which a recovery is retrying.
+        started_by: The user whose manual recovery is under way, or "". Not masked.
     """
 
     decision: Decision
@@ -39,6 +42,7 @@ class LetterWait:
     deploy_retry: DeployRetry
     earlier_letter_id: UUID | None
     error: str
+    started_by: str
 
     @property
     def sends(self) -> int:
@@ -68,7 +72,20 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
         deploy_retry=wait.deploy_retry,
         earlier_letter_id=earlier_letter_id,
         error=mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else "",
+        started_by=_get_manual_actor(letter, wait) if wait.kind is DecisionKind.AUTOMATIC else "",
     )
+
+
+def _get_manual_actor(letter: DeadLetter, wait: LetterDecision) -> str:
+    """Return the user who has sent a letter, or in whose run it waits. Return "" for a policy or a deploy."""
+    if letter.recovery_status == RecoveryStatus.RECOVERING:
+        automatic_items = RecoveryItem.objects.filter(pk=OuterRef("recovery_item_id")).exclude(run__kind=RunKind.MANUAL)
+        latest = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
+        manual = latest.exclude(Exists(automatic_items))
+        return manual.values_list("recovery_actor", flat=True).first() or ""
+    if wait.run_id is None:
+        return ""
+    return RecoveryRun.objects.filter(pk=wait.run_id, kind=RunKind.MANUAL).values_list("actor", flat=True).first() or ""
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:

@@ -18,6 +18,8 @@ FIELDS = ("title", "pattern", "location", "sample_message", "sample_line")
 MAX_SAMPLE_LENGTH = 500
 MAX_LENGTH_IN_REQUEST = 16_000
 """Characters of a sample error that a request masks, if no worker has described the group under the current rules."""
+_OUTCOMES = ("Terminal", "Delay")
+"""These exceptions say what to do with a message. Only their text says what went wrong."""
 _WHOLE_ERROR = Left("error_text", 2 * MAX_FIELD_LENGTH)
 
 
@@ -90,7 +92,8 @@ def describe_masked_error(group: FailureGroup, text: str | None, cause: str | No
     error = compute_fingerprint(text, cause=cause or "", reason=reason)
     # An error without an exception type is titled with a real message, which is easier to read than its pattern.
     is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
-    group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern else error.title
+    is_outcome = error.message and error.error_class in _OUTCOMES
+    group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern or is_outcome else error.title
     group.pattern = error.pattern
     group.location = error.location
     group.sample_message = error.message[:MAX_SAMPLE_LENGTH]

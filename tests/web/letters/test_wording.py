@@ -2,11 +2,16 @@
 
 import pytest
 
-from deadletters.models import Disposition
+from deadletters.common.failures.tracebacks import format_summary
+from deadletters.models import Disposition, ItemState, RunKind, RunState
 from deadletters.triage.letters.actions import ACTIONS
-from tests.support.factories import create_letter
-from tests.support.html import get_text, select
+from queues import Delay, Terminal
+from queues.masking.text import MASK
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.grouping import get_letter_group
+from tests.support.html import get_form_data, get_text, select
 from tests.support.scheduling import create_grouped_letter
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -18,6 +23,46 @@ def test_letter_shows_the_kind_of_its_wait_and_quotes_its_warning(page):
 
     assert get_text(response, "[data-kind]") == "Needs a person."
     assert "“There is a <b>copy</b>.”" in get_text(response, "[data-sentence]")
+
+
+@pytest.mark.parametrize("run_kind", [None, *RunKind])
+def test_recovery_names_its_sender_only_if_it_is_manual(page, run_kind):
+    letter = create_grouped_letter()
+    url = get_url("letter_recover", letter.pk)
+    page.post(url, get_form_data(page.get(letter.get_absolute_url()), f"form[action='{url}']"))
+    if run_kind:
+        run = create_run(
+            [letter], states=[ItemState.SENT], kind=run_kind, group_id=get_letter_group(letter).pk, generation="2"
+        )
+        letter.occurrences.update(recovery_item_id=run.items.get().pk)
+
+    label = get_text(page.get(letter.get_absolute_url()), "[data-kind]")
+
+    assert ("olga" if run_kind in (None, RunKind.MANUAL) else "Automatic") in label
+
+
+def test_letter_that_waits_in_a_manual_run_names_its_user(page):
+    letter = create_grouped_letter()
+    create_run([letter], state=RunState.RUNNING, starts_at=NOON, confirmed_at=NOON, actor="ann")
+
+    assert "ann" in get_text(page.get(letter.get_absolute_url()), "[data-kind]")
+
+
+@pytest.mark.parametrize(
+    ("error", "title"),
+    [
+        (Terminal("The card was declined"), "The card was declined"),
+        (Terminal("Refused password=hunter2"), f"Refused password={MASK}"),
+        (Delay(5, "Out of stock"), "Out of stock"),
+        (Terminal(), "Terminal"),
+        (Terminal(KeyError("sku")), "KeyError"),
+    ],
+)
+def test_group_of_an_outcome_is_titled_by_the_handlers_message(error, title):
+    summary = format_summary(error)
+    trace = f'Traceback (most recent call last):\n  File "shop/pay.py", line 3, in pay\n    raise error\n{summary}'
+
+    assert get_letter_group(create_grouped_letter(error=f"{summary}\n{trace}")).title == title
 
 
 @pytest.mark.parametrize("name", ["hold", "give_up"])
