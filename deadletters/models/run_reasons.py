@@ -55,6 +55,7 @@ class ItemReason(models.TextChoices):
     REDELIVERED = "redelivered", _("already sent, and unconfirmed")
     CHANGED = "changed", _("changed after it was selected")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
+    HAS_NOTE = "has_note", _("the letter or its subject has a note")
     LOCKED = "locked", _("locked by another transaction")
     CONFLICT = "conflict", _("a message with the same ID is already queued")
     NO_DESTINATION = "no_destination", _("it has no destination; choose one, or see the letter")

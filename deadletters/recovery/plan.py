@@ -47,6 +47,7 @@ class Plan:
         ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
+        skip_noted: Skip letters that have a note, or whose subject has one, when the run is confirmed.
         by_name: Let workers move the arguments of the letters that have one of `refused_signatures`.
         by_position: Send the letters that have one of `refused_signatures` without their parameter names.
         refused_signatures: Set when the run starts, because sending a letter removes its refusal.
@@ -64,6 +65,7 @@ class Plan:
     ignore_eta: bool = False
     include_held: bool = False
     skip_warned: bool = False
+    skip_noted: bool = False
     by_name: bool = False
     by_position: bool = False
     refused_signatures: list[str] | None = None
@@ -86,7 +88,7 @@ class Plan:
             raise field_error("starts_at", _("must include a time zone"))
 
     def _validate_letter_options(self) -> None:
-        for name in ("ignore_eta", "include_held", "skip_warned", "by_name", "by_position"):
+        for name in ("ignore_eta", "include_held", "skip_warned", "skip_noted", "by_name", "by_position"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
         if self.duplicates not in Duplicates.values:
@@ -165,6 +167,8 @@ class Plan:
             parts.append(_("including held letters"))
         if self.skip_warned:
             parts.append(_("skipping letters with warnings"))
+        if self.skip_noted:
+            parts.append(_("skipping letters with notes"))
         if self.by_name:
             parts.append(_("passing refused arguments by name"))
         if self.by_position:

@@ -12,13 +12,13 @@ from django.utils.translation import gettext_noop
 
 from deadletters.base.display.sections import load_section
 from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE, UNNAMED_NOTICE
-from deadletters.models import ItemState, Note, RecoveryRun, RunState
+from deadletters.models import RecoveryRun, RunState
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
+from deadletters.recovery.queries.notes import RunNotes, get_run_notes
 from deadletters.recovery.queries.preview import AgeSummary, ErrorCount, IdenticalCalls, Order, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
 from deadletters.triage.letters.queries.detail import get_call_choices, get_letter
-from deadletters.triage.letters.queries.notes import get_related_notes
 from deadletters.triage.letters.tasks import CallChoice
 from deadletters.triage.queues.queries.workers import get_handled_lanes, get_workers
 from queues.core.sources import PERSPECTIVES
@@ -182,9 +182,9 @@ def build_preview(run_id: UUID) -> Preview:
     )
 
 
-def load_notes(run: RecoveryRun) -> Sequence[Note] | None:
-    """Return `get_related_notes` for all of a run's waiting letters, or None if the query has failed."""
-    return _load(get_related_notes, run.items.filter(state=ItemState.WAITING).values("dead_letter_id"))
+def load_notes(run: RecoveryRun, page: int = 1) -> RunNotes | None:
+    """Return the notes that concern a run's waiting letters, or None if a query has failed."""
+    return _load(get_run_notes, run, page)
 
 
 def count_expected(run: RecoveryRun) -> int | None:

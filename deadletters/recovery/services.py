@@ -179,6 +179,8 @@ def start(
     _check_plan(user, run, plan)
     waiting = runs.count_waiting(run_id)
     _check_count(count, waiting)
+    if plan.skip_noted:
+        waiting -= snapshot.skip_noted_items(run_id)
     if plan.skip_warned:
         waiting -= snapshot.skip_warned_items(run_id, Decision.HAS_WARNINGS)
     elif run.warned_count and not acknowledge_warnings:

@@ -59,6 +59,7 @@ def test_letters_are_patched_after_a_preview(open_page, lead, handlers):
     page.locator("tbody [name=letter]").check()
     page.locator("button[formaction$='/runs/prepare']").first.click()
 
+    page.get_by_text("More", exact=True).click()
     page.get_by_role("link", name="Edit payloads").click()
     page.get_by_label("JSON Patch").fill('[{"op": "move", "from": "/zip", "path": "/postcode"}]')
     page.get_by_role("button", name="Preview").click()
@@ -93,6 +94,7 @@ def test_buttons_of_a_review_do_not_break_words_on_a_phone(open_page, lead):
     page = open_page(viewport={"width": 390, "height": 800})
     sign_in(page, "lea", run.get_absolute_url())
 
+    page.get_by_text("More", exact=True).click()
     lines = page.get_by_role("link", name="Choose destination").evaluate(
         """link => {
             const range = new Range(), text = link.firstChild, start = text.data.indexOf("destination");

@@ -5,8 +5,8 @@ from uuid import UUID
 
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.base.filters.base import ListFilter, term
-from deadletters.base.filters.fields import ChoiceField, IdField, TextField, parse_uuid
+from deadletters.base.filters.base import ListFilter, option, term
+from deadletters.base.filters.fields import ChoiceField, IdField, PatternField, TextField, parse_uuid
 from deadletters.base.filters.pagination import Cursor, ItemCursor
 from deadletters.models import ItemState, RunKind, RunState
 
@@ -45,3 +45,13 @@ class ItemFilter(ListFilter):
     title = _("Letters in this run")
     unfiltered_title = _("All letters in this run")
     cursor_class = ItemCursor
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunPageFilter(ItemFilter):
+    """Also selects a page of the letters with notes, for a run's review."""
+
+    notes_page: str = option(
+        PatternField(r"[1-9][0-9]{0,6}", label=_("Page"), error_messages={"invalid": _("Enter a page number.")}),
+        default="1",
+    )

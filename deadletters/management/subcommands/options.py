@@ -23,6 +23,7 @@ _PLAN_OPTIONS = (
     "ignore_eta",
     "include_held",
     "skip_warned",
+    "skip_noted",
     "by_name",
     "by_position",
     "starts_at",
@@ -131,6 +132,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument("--ignore-eta", action="store_true", default=None, help="send tasks now that are due later")
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
+    group.add_argument("--skip-noted", action="store_true", default=None, help="skip letters that have notes")
     add_removed_option(parser, "--accept-logged-errors", "accept_logged_errors")
     group.add_argument(
         "--by-name",

@@ -36,7 +36,7 @@ from deadletters.management.subcommands.options import (
 )
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
-from deadletters.models import DeadLetter, RecoveryRun, RunState
+from deadletters.models import DeadLetter, Note, RecoveryRun, RunState
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Duplicates, Plan
@@ -47,7 +47,7 @@ from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.services import recover
 from deadletters.triage.letters.services.edit import get_draft
 from deadletters.triage.letters.tasks import CallChoice
-from queues.masking.text import mask_text
+from queues.masking.text import mask_subject, mask_text
 
 NOT_ACKNOWLEDGED = "Nothing was sent. Pass --acknowledge-warnings to recover letters that have warnings."
 
@@ -214,11 +214,7 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
         yield from (f"    {mask_text(name)}" for name in risk.names)
     yield from map(_format_choice, preview.call_choices)
-    notes = load_notes(run)
-    if notes is None:
-        yield "  Warning: The notes could not be loaded."
-    for note in notes or ():
-        yield f"  Note by {note.author}, {note.written_at:%Y-%m-%d}: {mask_text(note.text)}"
+    yield from _format_notes(run)
     yield f"  Plan: {plan.describe()}"
 
 
@@ -237,6 +233,25 @@ def _format_contents(preview: Preview, plan: Plan) -> Iterator[str]:
             yield f"  Streams: {preview.order.streams:,}, each recovered in order"
     if preview.identical_calls and preview.identical_calls.letters:
         yield f"  {preview.identical_calls.describe()}. {Duplicates(plan.duplicates).label} (see --duplicates)."
+
+
+def _format_notes(run: RecoveryRun) -> Iterator[str]:
+    def format_note(note: Note) -> str:
+        return f"Note by {note.author}, {note.written_at:%Y-%m-%d}: {mask_text(note.text)}"
+
+    notes = load_notes(run)
+    if notes is None:
+        yield "  Warning: The notes could not be loaded."
+        return
+    yield from (f"  {format_note(note)}" for note in notes.on_groups)
+    if notes.total:
+        yield f"  Letters with notes: {notes.total:,}, of which {len(notes.letters)} follow. --skip-noted skips all."
+    for row in notes.letters:
+        names = "".join(f" ({mask_text(each.type)} {mask_subject(each.type, each.id)})" for each in row.subjects)
+        yield f"    {row.letter.pk}{names}"
+        yield from (f"      {format_note(note)}" for thread in row.threads for note in thread.notes)
+        if older := sum(thread.older for thread in row.threads):
+            yield f"      Older notes: {older:,}"
 
 
 def _format_choice(choice: CallChoice) -> str:

@@ -12,6 +12,7 @@ from deadletters.contents.payloads.patches import Patch
 from deadletters.models import RecoveryRun
 from deadletters.recovery import plan
 from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.recovery.queries.notes import RunNotes
 from deadletters.triage.queues.pauses import MAX_REASON_LENGTH
 from deadletters.web.common.forms import ActionForm, NoteCheckingForm, VersionedActionForm
 
@@ -51,6 +52,11 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     ignore_eta = forms.BooleanField(label=_("Send scheduled tasks now"), required=False)
     include_held = forms.BooleanField(label=_("Include held letters"), required=False)
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
+    skip_noted = forms.BooleanField(
+        label=_("Skip letters that have notes"),
+        help_text=_("Only this run skips them. To stop a policy too, hold them."),
+        required=False,
+    )
     by_name = forms.BooleanField(
         label=_("Recover by name"),
         help_text=_("Choose this if the sender had the old signature. “Before you start” shows both calls."),
@@ -127,6 +133,9 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             label = _("Type %(count)s to confirm the number of letters") % {"count": letter_count}
             self.fields["count"] = forms.IntegerField(label=label)
 
+    def set_run_notes(self, notes: RunNotes | None) -> None:
+        self.initial["latest_note"] = notes.latest_id if notes else 0
+
     @property
     def presets(self) -> list[tuple[Any, str]]:
         """(radio button, description) for each preset."""
@@ -154,7 +163,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         preset = PRESETS[self.cleaned_data["preset"] or "standard"]
         choices = {
             name: self.cleaned_data[name]
-            for name in ("ignore_eta", "include_held", "skip_warned", "by_name", "by_position")
+            for name in ("ignore_eta", "include_held", "skip_warned", "skip_noted", "by_name", "by_position")
         }
         return replace(preset, **choices, **overrides)
 

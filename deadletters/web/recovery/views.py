@@ -25,6 +25,7 @@ from deadletters.audit.log import authorize
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, error_field, error_message
 from deadletters.base.filters import ItemFilter, LetterFilter, RunFilter
+from deadletters.base.filters.runs import RunPageFilter
 from deadletters.base.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.payloads.patches import Patch
@@ -37,8 +38,9 @@ from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.recovery.window import FAILED
 from deadletters.triage.groups.queries import filter_objects, lookup
-from deadletters.triage.letters.queries import listing, timeline
+from deadletters.triage.letters.queries import timeline
 from deadletters.triage.letters.queries.counts import count_letters
+from deadletters.triage.letters.queries.rows import get_newest_rows
 from deadletters.triage.letters.queries.sources import get_filter_value
 from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
@@ -106,7 +108,7 @@ def detail(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Show a run's review or its progress. A poll sends the version that it has, and gets 204 if that is current."""
     run = get_object_or_404(RecoveryRun, pk=run_id)
     try:
-        filters = ItemFilter.parse(request.GET)
+        filters = RunPageFilter.parse(request.GET)
     except ValidationError as error:
         return invalid_request(request, error_message(error))
     if not (wants_fragment(request) and "X-Version" in request.headers):
@@ -139,7 +141,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     if not run.awaits_start:
         return _render_state_conflict(request, run)
     form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), run=run)
-    form.set_notes(load_notes(run))
+    form.set_run_notes(load_notes(run))
     if form.is_valid_without_new_notes():
         try:
             services.start(
@@ -250,27 +252,29 @@ def _render_run(
     request: HttpRequest,
     run: RecoveryRun,
     *,
-    filters: ItemFilter | None = None,
+    filters: RunPageFilter | None = None,
     form: StartForm | None = None,
     conflict: str = "",
     with_preview: bool = False,
     status: HTTPStatus = HTTPStatus.OK,
 ) -> HttpResponse:
     """Render the review if the run awaits its start, and otherwise its progress."""
-    context = _get_context(request, run, _get_status(run), filters or ItemFilter())
+    filters = filters or RunPageFilter()
+    context = _get_context(request, run, _get_status(run), filters)
     context |= {"group": _get_group(run), "conflict": conflict}
     if not run.awaits_start:
         return render(request, "deadletters/recovery/detail.html", context, status=status)
 
     waiting = context["progress"].waiting
-    context["related_notes"] = load_notes(run)  # Never deferred, because the button is shown at once.
+    context["notes"] = load_notes(run, int(filters.notes_page))  # Never deferred, because the button is shown at once.
+    context["group_notes"] = context["notes"] and context["notes"].on_groups
     # The template calls this only if the run may have identical calls.
     context["unconfirmed_sources"] = cache(lambda: services.describe_unconfirmed_calls(run))
     context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
     # A run of only held letters would otherwise send nothing.
     initial = {"row_version": run.row_version, "include_held": run.scope.get("filter", {}).get("status") == "held"}
     context["form"] = form or StartForm(initial=initial, letter_count=waiting, run=run)
-    context["form"].set_notes(context["related_notes"])
+    context["form"].set_run_notes(context["notes"])
     if with_preview or waiting <= MAX_INLINE_PREVIEW:
         context |= _get_preview(run)
     if run.patch:
@@ -350,13 +354,13 @@ def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
 
 
 def _get_items_context(run: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
-    """Return a page of the run's items, each with its letter and the error of its pending retry."""
+    """Return a page of the run's items, each with its letter's row and the error of its pending retry."""
     items = runs.list_items(run.pk, filters, failures_first=True)
-    letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
+    rows = {row.letter.pk: row for row in get_newest_rows((item.dead_letter_id for item in items.rows), filters.size)}
     retrying = [item.dead_letter_id for item in items.rows if item.is_retrying and not item.ended_at]
     errors = runs.get_retry_errors(retrying)
     return {
-        "items": [(item, letters.get(item.dead_letter_id), errors.get(item.dead_letter_id)) for item in items.rows],
+        "items": [(item, rows.get(item.dead_letter_id), errors.get(item.dead_letter_id)) for item in items.rows],
         "next_cursor": items.next,
     }
 

@@ -14,11 +14,11 @@ from deadletters.base.filters import (
     AuditFilter,
     GroupFilter,
     InboxFilter,
-    ItemFilter,
     LetterFilter,
     RunFilter,
     SubjectFilter,
 )
+from deadletters.base.filters.runs import RunPageFilter
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.web.groups.forms import ACTION_FORMS
 from deadletters.web.queues.forms import PauseForm
@@ -67,7 +67,7 @@ FILTERS = {
     "affected_list": AffectedFilter,
     "affected_export": AffectedFilter,
     "run_list": RunFilter,
-    "run_detail": ItemFilter,
+    "run_detail": RunPageFilter,
     "audit_list": AuditFilter,
     "message_list": InboxFilter,
 }

@@ -133,4 +133,4 @@ def test_run_can_select_external_source(page):
     response = page.get(run.headers["Location"], {"state": "waiting"})
     items = response.context["items"]
     assert response.status_code == 200
-    assert [letter.pk for _, letter, _ in items] == [expected.pk]
+    assert [row.letter.pk for _, row, _ in items] == [expected.pk]

@@ -38,7 +38,7 @@ def add_note(letter, target, text="Do not recover."):
 
 
 def get_notes(response):
-    return [get_text(note) for note in select(response, "#related-notes > ol .text")]
+    return [get_text(note) for note in select(response, ".related-notes > ol .text")]
 
 
 @pytest.mark.parametrize("target", TARGETS)
@@ -50,13 +50,13 @@ def test_note_is_shown_above_the_button(page, target):
     buttons = {
         letter.get_absolute_url(): get_url("letter_recover", letter.pk),
         run.get_absolute_url(): get_url("run_start", run.pk),
-        "/subject/?type=customer&id=1": get_url("run_create"),
     }
 
     for url, action in buttons.items():
         response = page.get(url)
         assert get_notes(response) == ["Do not recover."]
-        assert select_one(response, "#related-notes").find_next("form", action=action)
+        assert select_one(response, ".related-notes").find_next("form", action=action)
+    assert "Do not recover." in get_text(page.get("/subject/?type=customer&id=1"), "main")
 
 
 def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
@@ -70,8 +70,93 @@ def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
 
     response = page.get(create_run([first, *others]).get_absolute_url())
 
-    assert get_notes(response) == ["Update 5", "group", "subject_key", "Added in bulk.", "dead_letter"]
-    assert len(select(response, "#related-notes details li")) == 5
+    assert get_notes(response)[:2] == ["Update 5", "group"]
+    assert get_notes(response)[5:] == [*["Added in bulk."] * 6, "dead_letter", "subject_key"]
+
+
+def create_noted_orders(count, target="dead_letter"):
+    letters = [create_letter(subjects=[("order", str(number))]) for number in range(count)]
+    rollup.roll_up()
+    for letter in letters:
+        add_note(letter, target)
+    return letters
+
+
+def get_noted_subjects(response):
+    return [get_text(subject) for subject in select(response, "#noted-letters h3 .subject")]
+
+
+@pytest.mark.parametrize("target", ["dead_letter", "subject_key"])
+def test_review_leads_to_every_letter_with_the_same_note(page, monkeypatch, target):
+    monkeypatch.setattr("deadletters.recovery.queries.notes.PAGE_SIZE", 2)
+    run = create_run([*create_noted_orders(3, target), create_letter()])
+
+    first = page.get(run.get_absolute_url())
+    second = page.get(select_one(first, "#noted-letters [rel=next]")["href"])
+
+    assert first.context["notes"].total == 3
+    assert first.context["notes"].remaining == 1
+    assert get_noted_subjects(first) + get_noted_subjects(second) == ["order 2", "order 1", "order 0"]
+    assert not select(second, "#noted-letters [rel=next]")
+    assert get_noted_subjects(page.get(run.get_absolute_url(), {"notes_page": 9})) == get_noted_subjects(first)
+
+
+def test_note_on_a_subject_of_many_letters_does_not_bury_another(page):
+    (order,), letters = create_noted_orders(1), [create_customer_letter() for _ in range(3)]
+    add_note(letters[0], "subject_key")
+
+    assert get_noted_subjects(page.get(create_run([*letters, order]).get_absolute_url()))[1] == "order 0"
+
+
+def test_review_counts_a_letter_once_and_mentions_its_older_notes(page):
+    letter = create_customer_letter()
+    for target in ["subject_key", *["dead_letter"] * 5]:
+        add_note(letter, target, "password=hunter2")
+
+    response = page.get(create_run([letter]).get_absolute_url())
+
+    assert response.context["notes"].total == 1
+    assert get_text(response, "[data-older]").startswith("2 ")
+    assert "hunter2" not in response.text
+
+
+@pytest.mark.parametrize("target", TARGETS)
+@pytest.mark.parametrize("choice", [{}, {"skip_noted": "on"}])
+def test_review_skips_letters_with_notes_on_request(page, target, choice):
+    letters = create_noted_orders(2, target)
+    run = create_run([*letters, create_letter()])
+    review = page.get(run.get_absolute_url())
+
+    response = page.post(get_url("run_start", run), get_form_data(review, "#start .action-form") | choice, follow=True)
+
+    assert bool(select(review, "[name=skip_noted]")) == (target != "group")
+    skipped = {item.dead_letter_id for item in run.items.filter(state="skipped", reason="has_note")}
+    assert skipped == ({letter.pk for letter in letters} if choice and target != "group" else set())
+    assert [get_text(subject) for subject in select(response, "#items .subject")] == ["order 0", "order 1"]
+
+
+@pytest.mark.parametrize("target", ["dead_letter", "subject_key"])
+def test_new_note_on_a_later_page_stops_the_start_and_is_shown(page, monkeypatch, target):
+    monkeypatch.setattr("deadletters.recovery.queries.notes.PAGE_SIZE", 1)
+    letters = create_noted_orders(3)
+    run = create_run(letters)
+    data = get_form_data(page.get(run.get_absolute_url()), "#start .action-form")
+    add_note(letters[1], target, "Paid by phone.")
+
+    response = page.post(get_url("run_start", run), data)
+
+    assert response.status_code == 409
+    assert "Paid by phone." in get_notes(response)
+
+
+def test_command_names_each_letter_with_a_note():
+    create_noted_orders(2)
+    output = StringIO()
+
+    call_command("dead_letters", "recover", "--everything", "--dry-run", "--skip-noted", stdout=output, stderr=output)
+
+    assert "(order 0)" in output.getvalue()
+    assert "(order 1)" in output.getvalue()
 
 
 @pytest.mark.parametrize("is_own", [False, True])
@@ -128,12 +213,12 @@ def test_page_and_command_mask_notes(page):
 
 
 def test_preview_says_when_notes_could_not_be_loaded(page, monkeypatch):
-    def fail(letter_ids):
+    def fail(run, page):
         raise OperationalError
 
     url = create_run([create_customer_letter()]).get_absolute_url()
     assert not select(page.get(url), "#related-notes")
-    monkeypatch.setattr("deadletters.recovery.preview.get_related_notes", fail)
+    monkeypatch.setattr("deadletters.recovery.preview.get_run_notes", fail)
 
     assert "could not be loaded" in get_text(select_one(page.get(url), "#related-notes"))
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Count, Exists, F, Max, OuterRef, Q, QuerySet, Subquery, Window
+from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet, Subquery, Window
 from django.db.models.functions import RowNumber
 
 from deadletters.models import DeadLetter, DeadLetterSubject, GroupFingerprint, Note
@@ -12,11 +12,11 @@ from deadletters.models import DeadLetter, DeadLetterSubject, GroupFingerprint, 
 MAX_RELATED_NOTES = 50
 
 
-def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any]) -> Sequence[Note]:
+def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any], *conditions: Q) -> Sequence[Note]:
     """Return the latest notes on some letters, their groups and their subjects, with one query.
 
     The newest note of each group, subject and letter comes first, so that a long discussion cannot hide another
-    target's note. A text that was added to many letters is returned once.
+    target's note. `conditions` leave out the notes that a page shows elsewhere.
 
     Returns:
         Up to `MAX_RELATED_NOTES` unmasked notes. Each has `subject_type` and `subject_id`, which may be None, and
@@ -27,14 +27,14 @@ def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any]) -> Sequen
     )
     groups = GroupFingerprint.objects.filter(Exists(letters)).values("group")
     subjects = DeadLetterSubject.objects.filter(dead_letter__in=letter_ids).values("subject_key")
-    on_letters = Note.objects.filter(dead_letter__in=letter_ids).values("text").annotate(newest=Max("pk"))
-    note_ids = on_letters.values("newest").union(
+    on_letters = Note.objects.filter(dead_letter__in=letter_ids)
+    note_ids = on_letters.values("pk").union(
         Note.objects.filter(group__in=groups).values("pk"), Note.objects.filter(subject_key__in=subjects).values("pk")
     )
     # Without the order of the index, PostgreSQL expects an early match and scans the whole table for each note.
     subject = DeadLetterSubject.objects.filter(subject_key=OuterRef("subject_key")).order_by("dead_letter_id")
     newest_first = [F("written_at").desc(), F("pk").desc()]
-    notes = Note.objects.filter(pk__in=note_ids).annotate(
+    notes = Note.objects.filter(*conditions, pk__in=note_ids).annotate(
         subject_type=Subquery(subject.values("type")[:1]),
         subject_id=Subquery(subject.values("id")[:1]),
         total=Window(Count("pk")),

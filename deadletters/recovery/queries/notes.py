@@ -1,0 +1,125 @@
+"""The notes that concern the waiting letters of a run.
+
+A letter has a note if one was written on it, or on any of its subjects. A message keeps its letter when it fails again,
+so this includes the notes about its earlier failures. A group's notes are about no particular letter.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from uuid import UUID
+
+from django.db.models import Count, Q, Window
+from django.db.models.functions import RowNumber
+
+from deadletters.models import DeadLetter, DeadLetterSubject, ItemState, Note, RecoveryRun
+from deadletters.triage.letters.queries.notes import get_related_notes
+from queues.db import fetch_all
+
+PAGE_SIZE = 10
+NOTES_PER_TARGET = 3
+SUBJECTS_PER_LETTER = 3
+
+NOTED_ITEMS_SQL = """
+SELECT i.item_id, i.dead_letter_id, i.position, max(n.id) AS note_id
+  FROM deadletters_recovery_items i
+  JOIN deadletters_notes n USING (dead_letter_id)
+ WHERE i.run_id = %(run)s AND i.state = 'waiting'
+ GROUP BY 1, 2, 3
+UNION ALL
+SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
+  FROM deadletters_recovery_items i
+  JOIN deadletters_subjects s USING (dead_letter_id)
+  JOIN (SELECT subject_key, max(id) AS note_id FROM deadletters_notes WHERE subject_key IS NOT NULL GROUP BY 1) n
+       USING (subject_key)
+ WHERE i.run_id = %(run)s AND i.state = 'waiting'
+"""
+"""A run's waiting items, once with the newest note of their letter and once with that of each subject."""
+
+# The first letter of each note comes first, so that a customer with many letters cannot bury the note on one order.
+_PAGE_SQL = f"""
+SELECT dead_letter_id, count(*) OVER () AS total, max(max(note_id)) OVER () AS latest_note_id
+  FROM (SELECT *, row_number() OVER (PARTITION BY note_id ORDER BY position) AS turn FROM ({NOTED_ITEMS_SQL}) i) noted
+ GROUP BY dead_letter_id
+ ORDER BY max(note_id) FILTER (WHERE turn = 1) DESC NULLS LAST, min(position), dead_letter_id
+ LIMIT %(limit)s OFFSET %(offset)s
+"""  # noqa: S608 - built from constants
+
+
+@dataclass(frozen=True, kw_only=True)
+class NoteThread:
+    """The newest notes on a subject, or on the letter itself if `subject` is None, and the number of older ones."""
+
+    subject: DeadLetterSubject | None
+    notes: Sequence[Note]
+    older: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class NotedLetter:
+    """A letter with its first subjects, and the notes on it followed by those on any of its subjects."""
+
+    letter: DeadLetter
+    subjects: Sequence[DeadLetterSubject]
+    threads: Sequence[NoteThread]
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunNotes:
+    """One page of the letters that have a note, and the notes on the run's groups. No note is masked.
+
+    Attributes:
+        total: The exact number of such letters, on all pages.
+        latest_id: The ID of the newest note on any page or group, or 0.
+    """
+
+    letters: Sequence[NotedLetter]
+    on_groups: Sequence[Note]
+    page: int
+    total: int
+    latest_id: int
+
+    @property
+    def remaining(self) -> int:
+        """The number of letters on later pages."""
+        return max(self.total - self.page * PAGE_SIZE, 0)
+
+
+def get_run_notes(run: RecoveryRun, page: int) -> RunNotes:
+    """Return a page of a run's notes, or the first page if there is no such page."""
+    matches = fetch_all(_PAGE_SQL, {"run": run.pk, "limit": PAGE_SIZE, "offset": (page - 1) * PAGE_SIZE})
+    if not matches and page > 1:
+        return get_run_notes(run, 1)
+    waiting = run.items.filter(state=ItemState.WAITING).values("dead_letter_id")
+    on_groups = get_related_notes(waiting, Q(group__isnull=False))
+    return RunNotes(
+        letters=_load_letters([match.dead_letter_id for match in matches]),
+        on_groups=on_groups,
+        page=page,
+        total=matches[0].total if matches else 0,
+        latest_id=max([matches[0].latest_note_id if matches else 0, *(note.pk for note in on_groups)]),
+    )
+
+
+def _load_letters(letter_ids: Sequence[UUID]) -> list[NotedLetter]:
+    subjects = list(DeadLetterSubject.objects.filter(dead_letter__in=letter_ids).order_by("position"))
+    is_relevant = Q(dead_letter__in=letter_ids) | Q(subject_key__in={subject.subject_key for subject in subjects})
+    target = ["dead_letter", "subject_key"]
+    notes = Note.objects.filter(is_relevant).annotate(
+        rank=Window(RowNumber(), partition_by=target, order_by="-id"), total=Window(Count("id"), partition_by=target)
+    )
+    by_target = defaultdict(list)
+    for note in notes.filter(rank__lte=NOTES_PER_TARGET).order_by("-id"):
+        by_target[note.dead_letter_id or note.subject_key].append(note)
+
+    letters = DeadLetter.objects.filter(pk__in=letter_ids).only("message_type")
+    noted = []
+    for letter in sorted(letters, key=lambda letter: letter_ids.index(letter.pk)):
+        own = {subject.subject_key: subject for subject in subjects if subject.dead_letter_id == letter.pk}
+        threads = [
+            NoteThread(subject=own.get(key), notes=newest, older=newest[0].total - len(newest))
+            for key in (letter.pk, *own)
+            if (newest := by_target.get(key))
+        ]
+        noted.append(NotedLetter(letter=letter, subjects=list(own.values())[:SUBJECTS_PER_LETTER], threads=threads))
+    return noted
