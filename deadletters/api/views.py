@@ -196,7 +196,7 @@ class GroupNotes(Endpoint):
 class SubjectList(Endpoint):
     @Operation(id="list_subjects", filters=SubjectFilter, response=shapes.SUBJECT_PAGE)
     def get(self, _request: Request, filters: SubjectFilter) -> JSON:
-        """List the subjects with the most open letters. `q` is an ID or its prefix, and an exact match comes first."""
+        """List the subjects with open letters, or in `status`. `q` is an ID or its prefix. An exact match is first."""
         page = subjects.get_page(filters)
         return shapes.SUBJECT_PAGE.serialize(page)
 

@@ -10,6 +10,7 @@ from uuid import UUID
 from django.db.models import Count, Min
 from django.db.models.fields.json import KT
 from django.db.models.functions import Greatest
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
@@ -35,6 +36,7 @@ from deadletters.triage.letters.queries.listing import get_cursor
 from deadletters.triage.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
 from deadletters.triage.letters.queries.timeline import Event, Timeline
 from queues.core.sources import Queue
+from queues.masking.text import mask_subject
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages
 
@@ -252,13 +254,13 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
     ]
 
 
-def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
-    """Return the newest events of these letters, without the errors that their rows already show."""
+def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
+    """Return the last `MAX_EVENTS` among the events of these letters and the subject's own notes, oldest first."""
     labels = _get_letter_labels(rows)
-    events = []
+    events = [Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author) for note in notes]
 
     def add(letter_id: Any, at: datetime, kind: str, summary: str, *, text: str = "", by: str = "") -> None:
-        title = f"{labels[letter_id]}: {summary}"
+        title = f"{capfirst(summary)} · {labels[letter_id]}"
         events.append(Event(at=at, kind=kind, title=title, text=text, by=by, letter=letter_id))
 
     occurrences = (
@@ -267,15 +269,13 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
         .annotate(error_prefix=ERROR_START)
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
-    latest = {(row.letter.pk, row.letter.occurrence_count) for row in rows}
+    latest = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
     errors = _get_error_lines([each for each in occurrences if (each.dead_letter_id, each.number) not in latest])
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
         summary = _("failed again") if occurrence.number > 1 else _("failed")
-        if occurrence.pk in errors:
-            add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=errors[occurrence.pk])
-        elif occurrence.number > 1:
-            add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary)
+        error = errors.get(occurrence.pk, latest.get((letter_id, occurrence.number)))
+        add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error or "")
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
         if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:
@@ -286,8 +286,8 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     for action in actions.order_by("-at", "-id")[: MAX_EVENTS + 1]:
         add(action.dead_letter_id, action.at, "action", describe(action), text=action.reason, by=action.actor)
 
-    events.sort(key=lambda event: (event.at, event.kind), reverse=True)
-    return Timeline(events=events[:MAX_EVENTS], truncated=len(events) > MAX_EVENTS)
+    events.sort(key=lambda event: event.at)
+    return Timeline(events=events[-MAX_EVENTS:], truncated=len(events) > MAX_EVENTS)
 
 
 def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
@@ -298,9 +298,13 @@ def _get_error_lines(occurrences: Sequence[Any]) -> dict[Any, str]:
 
 
 def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:
-    """Return each letter's message type, with its source if the letters have different sources."""
+    """Return each letter's message type, with its source and its first subject if those tell the letters apart."""
     labels = {row.letter.pk: row.letter.message_type for row in rows}
     if len({row.letter.source_table for row in rows}) > 1:
         for letter in (row.letter for row in rows):
             labels[letter.pk] += f" ({source_label(letter.source_table)})"
+    subjects = [row.subject for row in rows if row.subject]
+    if len({subject.subject_key for subject in subjects}) > 1:
+        for subject in subjects:
+            labels[subject.dead_letter_id] += f" · {subject.type} {mask_subject(subject.type, subject.id)[:60]}"
     return labels

@@ -15,15 +15,16 @@ from django.views.decorators.http import require_safe
 from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
-from deadletters.base.filters import LetterFilter, SubjectFilter
+from deadletters.base.filters import CursorPage, LetterFilter, SubjectFilter
 from deadletters.base.filters.fields import MAX_TEXT
 from deadletters.connectors.importing.matching import get_source_id
 from deadletters.contents.subjects import listing as subject_listing
 from deadletters.contents.subjects.listing import SubjectRow
 from deadletters.reports import affected
 from deadletters.triage.letters.queries import listing
+from deadletters.triage.letters.queries.rows import LetterRow
 from deadletters.triage.queues.queries.lookup import find_messages
-from deadletters.triage.queues.queries.messages import QueuedMessage
+from deadletters.triage.queues.queries.messages import MessagePage, QueuedMessage
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url
@@ -39,7 +40,7 @@ MAX_ROWS = 10
 @allow_params("q")
 def search(request: HttpRequest) -> HttpResponse:
     """Find subjects, letters and queued messages. A single match, or error text alone, leads to its own page."""
-    text, now = request.GET.get("q", "").strip(), timezone.now()
+    text = request.GET.get("q", "").strip()
     try:
         filters = LetterFilter.parse({"q": text[:MAX_TEXT]})  # The beginning of a pasted error is enough to find it.
     except ValidationError as exc:
@@ -48,6 +49,16 @@ def search(request: HttpRequest) -> HttpResponse:
         return redirect("deadletters:letter_list")
 
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
+    if subject := _find_typed_subject(text, subjects.rows):
+        return redirect(_get_subject_url(subject))
+    return _search_further(request, text, filters, subjects)
+
+
+def _search_further(
+    request: HttpRequest, text: str, filters: LetterFilter, subjects: CursorPage[SubjectRow]
+) -> HttpResponse:
+    """Search the letters and the queued messages too, and show all results or open the only one."""
+    now = timezone.now()
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     by_id = letters.rows if filters.exact_id else []
@@ -63,15 +74,25 @@ def search(request: HttpRequest) -> HttpResponse:
     if by_id:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
     if queued.value and not queued.value.is_timed_out:
-        # The recovery of a letter that was found is no second result.
-        letter_ids = {row.letter.pk for row in rows}
-        found = [each for page in queued.value.pages for each in page.rows if each.dead_letter_id not in letter_ids]
-        if url := _choose_only_result(text, subjects.rows, found, has_letters=bool(rows), letters_url=letters_url):
+        found = _list_other_messages(queued.value.pages, rows)
+        if url := _choose_only_result(subjects.rows, found, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)
     subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
     context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
     context |= {"all_letters_url": get_list_url(filters), "queued": queued, "value": _get_value(text[:MAX_TEXT])}
     return render(request, "deadletters/search.html", context)
+
+
+def _find_typed_subject(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:
+    """Return the one subject that a type and an ID name, even if errors quote them or longer IDs start with them."""
+    exact = [subject for subject in subjects if subject.is_exact]
+    return exact[0] if len(exact) == 1 and exact[0].id not in (text, text.removeprefix("#")) else None
+
+
+def _list_other_messages(pages: Sequence[MessagePage], rows: Sequence[LetterRow]) -> list[QueuedMessage]:
+    """Leave out the recoveries of the letters that were found, which are no second result."""
+    letter_ids = {row.letter.pk for row in rows}
+    return [message for page in pages for message in page.rows if message.dead_letter_id not in letter_ids]
 
 
 def _get_value(text: str) -> str:
@@ -81,7 +102,6 @@ def _get_value(text: str) -> str:
 
 
 def _choose_only_result(
-    text: str,
     subjects: Sequence[SubjectRow],
     messages: Sequence[QueuedMessage],
     *,
@@ -95,6 +115,8 @@ def _choose_only_result(
         return None
     if messages:
         return reverse("deadletters:message_detail", args=[SHORT_NAMES[messages[0].source], messages[0].id])
-    if subjects[0].id not in (text, text.removeprefix("#")):
-        return None
-    return reverse("deadletters:subject_detail", query={"type": subjects[0].type, "id": subjects[0].id})
+    return _get_subject_url(subjects[0]) if subjects[0].is_exact else None
+
+
+def _get_subject_url(subject: SubjectRow) -> str:
+    return reverse("deadletters:subject_detail", query={"type": subject.type, "id": subject.id})

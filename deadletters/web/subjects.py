@@ -6,7 +6,6 @@ A subject's type and id are query parameters, because a path cannot hold arbitra
 from collections.abc import Mapping
 from dataclasses import replace
 from http import HTTPStatus
-from itertools import groupby
 from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID
@@ -14,7 +13,7 @@ from uuid import UUID
 from django import forms
 from django.contrib import messages
 from django.core.exceptions import ValidationError
-from django.db.models import Count
+from django.db.models import Count, Q
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -22,18 +21,19 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
-from django_htmx.http import push_url
 
 from deadletters.base import permissions
 from deadletters.base.display.sections import Section, load_section
 from deadletters.base.exceptions import error_message
 from deadletters.base.fields import ReasonField
 from deadletters.base.filters import AffectedFilter, Cursor, LetterFilter, SubjectFilter
+from deadletters.base.labels import display_name
 from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.subjects import fields as subject_fields
 from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.queries import (
+    count_unfinished,
     get_subject_key,
     list_subject_queues,
     names_subject,
@@ -43,6 +43,7 @@ from deadletters.contents.subjects.rules import load_rules
 from deadletters.erasure import services as erasure
 from deadletters.models import RecoveryStatus
 from deadletters.reports import affected, subject_detail
+from deadletters.reports.changes import get_letters_state
 from deadletters.triage.groups.queries.filter_objects import get_filter_objects
 from deadletters.triage.letters import services
 from deadletters.triage.letters.queries import counts
@@ -56,7 +57,9 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
+from deadletters.web.common.polling import skip_unchanged
 from queues.masking.text import mask_subject
 
 MAX_NAME_LENGTH = 1_000
@@ -82,30 +85,41 @@ class EraseForm(ActionForm):
     reason = ReasonField(required=True, help_text=gettext_lazy("Recorded in the audit log, without the subject's ID."))
 
 
+def _count_unseen() -> int:
+    return len(scan.list_unseen(load_rules().version, MAX_UNSEEN))
+
+
+def _get_state(request: HttpRequest) -> object:
+    subject_type, subject_id = _get_subject_or_404(request)
+    queued = list_subject_queues(subject_type, subject_id) and count_unfinished(subject_type, [subject_id])
+    return get_letters_state(), queued
+
+
 @require_permission(permissions.VIEW)
 @require_safe
+@skip_unchanged(lambda _request: (get_letters_state(), _count_unseen()))
 def subject_list(request: HttpRequest) -> HttpResponse:
-    """Show the most affected subjects of each type, or a page of search results."""
-    template = f"deadletters/subjects/{'_results.html' if wants_fragment(request) else 'list.html'}"
-    try:
-        filters = SubjectFilter.parse(request.GET)
-    except ValidationError as exc:
-        return render(request, template, {"filters": SubjectFilter(), "error": error_message(exc)}, status=400)
-    context: dict[str, Any] = {"filters": filters, "now": timezone.now()}
-    if filters.is_empty and not filters.after:
-        rows = affected.add_latest_letters([row for _type, top in subjects.get_top_subjects_by_type() for row in top])
-        context["types"] = [(name, list(top)) for name, top in groupby(rows, key=lambda row: row.type)]
-        context["unseen"] = len(scan.list_unseen(load_rules().version, MAX_UNSEEN))
-        context["has_more_unseen"] = context["unseen"] == MAX_UNSEEN
-        if not context["types"] and not context["unseen"]:
-            context["suggestions"] = subject_fields.suggest_fields()
-    else:
+    """List the subjects. If there are none at all, suggest fields that could become subjects."""
+    context = bind_filter_form(request, SubjectFilter)
+    fields, types = context["filter_form"].fields, subjects.list_filter_types()
+    names = sorted({*types, request.GET.get("type", "")} - {""})
+    fields["type"].widget = forms.Select(choices=[("", _("Any")), *((name, display_name(name)) for name in names)])
+    for name in ("status", "sort"):  # They have a default instead of "Any".
+        fields[name].widget = forms.Select(choices=fields[name].choices)
+    if filters := context.get("filters"):
         page = subjects.get_page(filters)
-        context["page"] = replace(page, rows=affected.add_latest_letters(page.rows))
-    if request.headers.get("HX-Trigger") == "rule-progress":  # Polling must not fill the browser's history.
-        return render(request, template, context)
-    query = filters.query(after=str(filters.after or ""))
-    return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
+        unseen = _count_unseen()
+        context |= {
+            "page": replace(page, rows=affected.add_latest_letters(page.rows)),
+            "unseen": unseen,
+            "has_more_unseen": unseen == MAX_UNSEEN,
+            "has_subjects": bool(types or page.rows),
+            "now": timezone.now(),
+        }
+        if not context["has_subjects"] and not unseen:
+            context["suggestions"] = subject_fields.suggest_fields()
+    template = "_results.html" if wants_fragment(request) else "list.html"
+    return render_list(request, f"deadletters/subjects/{template}", context)
 
 
 @require_permission(permissions.VIEW)
@@ -135,8 +149,9 @@ def affected_list(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params("type", "id", "after")
+@skip_unchanged(_get_state)
 def subject(request: HttpRequest) -> HttpResponse:
-    """Show a subject's queued messages, errors, related subjects, notes, letters and history."""
+    """Show a subject's history, queued messages, letters and notes."""
     subject_type, subject_id = _get_subject_or_404(request)
     try:
         after = Cursor.parse(request.GET["after"]) if request.GET.get("after") else None
@@ -226,11 +241,13 @@ def _get_context(
     key = notes["note_key"]
     can_erase = get_allowed_sources(request.user, permissions.PURGE).is_all
     permitted = _count_permitted(request, permissions.TRIAGE, key, by_status)
+    url = _build_url("subject_detail", subject_type, subject_id)
     return {
         **notes,
         "subject_type": subject_type,
         "subject_id": subject_id,
-        "subject_url": _build_url("subject_detail", subject_type, subject_id),
+        "subject_url": url,
+        "poll_url": f"{url}&after={after}" if after else url,
         "erase_url": _build_url("subject_erase", subject_type, subject_id) if can_erase else "",
         "by_status": by_status,
         "total": total,
@@ -241,8 +258,10 @@ def _get_context(
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,
         "queued": load_section("queued messages", lambda: _list_queued(subject_type, subject_id)),
-        "related_notes": get_related_notes([row.letter.pk for row in page.rows]),
-        "timeline": subject_detail.get_timeline(page.rows),
+        "related_notes": get_related_notes(
+            [row.letter.pk for row in page.rows], ~Q(subject_key=key), Q(dead_letter=None)
+        ),
+        "timeline": subject_detail.get_timeline(page.rows, notes["notes"]),
         "streams": subject_detail.get_streams(page.rows),
         "filters": filters,
         "commands": cli_hints.for_list(request, filters) if filters else (),

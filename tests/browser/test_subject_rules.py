@@ -24,5 +24,5 @@ def test_suggested_field_becomes_a_subject_without_a_reload(open_page, lead):
     expect(page.get_by_role("progressbar")).to_be_visible()
     scan.continue_scan()
 
-    expect(page.get_by_role("region", name="order").get_by_role("link", name="42")).to_be_visible()
+    page.get_by_role("link", name="order 42").wait_for()
     expect(page.get_by_role("progressbar")).to_have_count(0)

@@ -26,7 +26,6 @@ def test_order_is_found_annotated_and_recovered(open_page, script):
 
     page.get_by_role("searchbox").fill(f"order {ORDER_ID}")
     page.get_by_role("button", name="Search").click()
-    page.locator("#subjects a.subject").first.click()
     expect(page.get_by_role("heading", level=1)).to_have_text(f"order {ORDER_ID}")
     expect(page.locator("[data-row]")).to_have_count(3)
     expect(page.locator("#related li")).to_have_count(3)
@@ -40,6 +39,18 @@ def test_order_is_found_annotated_and_recovered(open_page, script):
     assert RecoveryRun.objects.get().snapshot_size == 3
 
 
+def test_new_failure_appears_while_a_note_is_being_written(open_page):
+    create_letter(subjects=[("order", "42")])
+    page = open_page()
+    sign_in(page, "olga", "/subject/?type=order&id=42")
+    page.get_by_label("New note").fill("draft")
+
+    create_letter(subjects=[("order", "42")], error="OSError: disk full")
+
+    page.locator("#timeline").get_by_text("disk full").wait_for()
+    expect(page.get_by_label("New note")).to_have_value("draft")
+
+
 def test_open_letters_are_held_after_confirmation(open_page):
     letters = {create_letter(subjects=[("order", "42")]) for _ in range(2)}
     create_letter(subjects=[("order", "43")])
@@ -47,6 +58,7 @@ def test_open_letters_are_held_after_confirmation(open_page):
     page = open_page()
     sign_in(page, "olga", "/subject/?type=order&id=42")
 
+    page.get_by_text("More", exact=True).click()
     page.get_by_role("button", name="Hold 2 letters").click()
     page.wait_for_url("**/letters/**")
     page.get_by_role("button", name="Hold 2 letters").click()
@@ -64,6 +76,7 @@ def test_erasure_continues_by_itself_until_it_has_finished(open_page, monkeypatc
     page = open_page(viewport={"width": 390, "height": 800})
     sign_in(page, "lea", "/subject/?type=order&id=42")
 
+    page.get_by_text("More", exact=True).click()
     page.get_by_role("link", name="Erase").click()
     page.get_by_label("Comment").fill("request")
     assert find_accessibility_problems(page) == find_overflow(page) == []

@@ -47,6 +47,9 @@ REASONS = {
 OTHER_SOURCES = "other"
 """The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
 
+NO_SUBJECT = "-"
+"""The `subject` value that selects the letters without a subject."""
+
 HOLDS = dict(HoldReason.choices)
 AGAIN = {"yes": _("Yes")}
 SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
@@ -65,6 +68,17 @@ class CodeField(ChoiceField):
 
     def __init__(self, codes: Mapping[str, object], **kwargs: Any) -> None:
         super().__init__({code: capfirst(lazy(get_label, str)(code)) for code in codes}, **kwargs)
+
+
+class LetterSubjectField(SubjectField):
+    """A subject, or `NO_SUBJECT`."""
+
+    def validate(self, value: str) -> None:
+        if value != NO_SUBJECT:
+            super().validate(value)
+
+    def display(self, value: str) -> str:
+        return str(_("None")) if value == NO_SUBJECT else super().display(value)
 
 
 class FailureReasonField(ChoiceField):
@@ -130,7 +144,9 @@ class LetterFilter(TimeRangeFilter):
     destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
     stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME, help_text=_("Stream name or ID")))
-    subject: str = term(SubjectField(label=_("Subject"), help_text=_("Business object, as type:id")))
+    subject: str = term(
+        LetterSubjectField(label=_("Subject"), help_text=_("Business object as type:id, or - for none"))
+    )
     group: str = term(IdField(label=_("Group"), help_text=_("Group ID")))
     fingerprint: str = term(
         PatternField(

@@ -1,26 +1,36 @@
 """Filters for the lists of subjects."""
 
+import builtins
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.base.filters.base import ListFilter, term
+from deadletters.base.filters.base import ListFilter, option, term
 from deadletters.base.filters.fields import MAX_NAME, ChoiceField, IdField, TextField
-from deadletters.base.filters.letters import LetterFilter
-from deadletters.base.filters.pagination import CountCursor
+from deadletters.base.filters.letters import STATUSES, CodeField, LetterFilter
+from deadletters.base.filters.pagination import AnyCursor, CountCursor, Cursor
+
+SUBJECT_SORTS = {"letters": _("Most letters"), "last_seen": _("Last failure")}
 
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectFilter(ListFilter):
-    """Selects subjects by type and ID prefix."""
+    """Selects the subjects that have a letter in `status`, by type and ID prefix."""
 
-    after: CountCursor | None = None
-    type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
+    after: CountCursor | Cursor | None = None
     q: str = term(TextField(label=_("Search")))
+    type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
+    status: str = option(CodeField(STATUSES, label=_("With letters that are")), default="open")
+    sort: str = option(ChoiceField(SUBJECT_SORTS, label=_("Sort by")), default="letters")
 
     title = _("Subjects")
-    unfiltered_title = _("All subjects")
-    cursor_class = CountCursor
+    unfiltered_title = _("Subjects")
+
+    @classmethod
+    def get_cursor_class(cls, cleaned_data: Mapping[str, Any]) -> builtins.type[AnyCursor]:
+        return Cursor if cleaned_data.get("sort") == "last_seen" else CountCursor
 
 
 @dataclass(frozen=True, kw_only=True)

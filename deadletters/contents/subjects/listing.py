@@ -1,19 +1,18 @@
 """List subjects: the entities, such as orders or customers, to which failures are attributed.
 
-Lists are sorted by the rolled-up number of open letters. The counts in each row are exact.
+Lists are sorted by rolled-up values. The counts in each row are exact.
 """
 
 import re
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from django.db.models import Max, Min, TextField, UUIDField, Value
-from django.db.models.functions import MD5, Cast, Concat, Left
+from django.db.models import Max, Min
+from django.db.models.functions import Left
 
 from deadletters.base.digests import get_sort_salt
-from deadletters.base.filters import CountCursor, CursorPage, SubjectFilter
+from deadletters.base.filters import STATUSES, CountCursor, Cursor, CursorPage, SubjectFilter
 from deadletters.contents.payloads.letters import get_view_version
 from deadletters.contents.subjects.queries import count_by_subject, list_queued_types
 from deadletters.models import DeadLetter, Note, RecoveryStatus, SubjectCount, SubjectDelta
@@ -21,44 +20,40 @@ from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000
-"""The number of subjects searched for an ID prefix, starting with those that have the most open letters."""
+"""The number of subjects searched for an ID prefix, in the order of the list."""
 TYPE_PREFIX = 100
 """Characters of a subject type that are indexed."""
 MAX_TYPES = 50
-SUBJECTS_PER_TYPE = 5
 
 _TYPE_AND_ID = re.compile(r"(?P<type>[^\s:#]+)(?:[\s:#]+(?P<id>.*))?", re.DOTALL)
 
-
-_TOP_BY_TYPE = f"""
-SELECT top.subject_key, top.type, top.id
-  FROM unnest(%(types)s::text[]) t (type)
- CROSS JOIN LATERAL (
-       SELECT c.subject_key, c.type, c.id FROM deadletters_subject_counts c
-        WHERE left(c.type, %(prefix)s) = t.type AND c.recovery_status = {RecoveryStatus.PENDING} AND c.n > 0
-        ORDER BY c.n DESC LIMIT %(limit)s) top
-"""  # noqa: S608 - built from constants
-
-
+_SUBJECTS = """
+SELECT subject_key, type, id, masked_id, rules_version, {column} AS sort_value FROM deadletters_subject_counts
+ WHERE recovery_status = %(status)s AND n > 0
+   AND (%(type)s = '' OR left(type, %(prefix)s) = left(%(type)s, %(prefix)s) AND type = %(type)s)
+"""
 # Compares the masked ID, so that a secret cannot be guessed one character at a time.
 _PREFIX_MATCHES = f"""
-SELECT subject_key, type, id, n, sort_key
-  FROM (SELECT * FROM deadletters_subject_counts
-         WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0
-           AND (%(type)s = '' OR left(type, %(prefix)s) = left(%(type)s, %(prefix)s) AND type = %(type)s)
-         ORDER BY n DESC LIMIT %(scan_limit)s) scanned,
-       CAST(md5(%(salt)s || subject_key) AS uuid) AS sort_key
+SELECT * FROM ({_SUBJECTS} ORDER BY sort_value DESC LIMIT %(scan_limit)s) scanned
  WHERE rules_version = %(version)s AND starts_with(masked_id, %(term)s) AND masked_id <> %(term)s
-   AND (%(after_key)s::uuid IS NULL OR n < %(after_count)s OR n = %(after_count)s AND sort_key > %(after_key)s)
- ORDER BY n DESC, sort_key LIMIT %(limit)s
 """  # noqa: S608 - built from constants
+# The inner limit saves hashing the subjects of later pages.
+_PAGE_SQL = """
+SELECT *, md5(%(salt)s || subject_key)::uuid AS sort_key
+  FROM (SELECT subject_key, type, id, sort_value FROM ({subjects}) subjects
+         WHERE %(after_key)s::uuid IS NULL
+            OR sort_value <= %(after)s
+               AND (sort_value < %(after)s OR md5(%(salt)s || subject_key)::uuid > %(after_key)s)
+         ORDER BY sort_value DESC FETCH FIRST (%(limit)s) ROWS WITH TIES) page
+ ORDER BY sort_value DESC, sort_key LIMIT %(limit)s
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectRow:
     """A subject and its non-zero letter counts by recovery status. `latest` is the letter that failed last.
 
-    `is_queued` says that a queued message names it. It is set only for a subject that was searched by its whole ID.
+    `is_exact` says that it was searched by its whole ID. Only then does `is_queued` say that a queued message names it.
     """
 
     key: UUID
@@ -66,11 +61,16 @@ class SubjectRow:
     id: str
     by_status: Mapping[int, int]
     latest: DeadLetter | None = None
+    is_exact: bool = False
     is_queued: bool = False
 
     @property
     def open(self) -> int:
         return self.by_status.get(RecoveryStatus.PENDING, 0)
+
+    @property
+    def held(self) -> int:
+        return self.by_status.get(RecoveryStatus.HELD, 0)
 
     @property
     def recovered(self) -> int:
@@ -81,17 +81,8 @@ class SubjectRow:
         return sum(self.by_status.values())
 
 
-def get_top_subjects_by_type() -> Sequence[tuple[str, list[SubjectRow]]]:
-    """Return the top subjects of up to `MAX_TYPES` types, starting with the type of the most affected subject."""
-    params = {"prefix": TYPE_PREFIX, "types": _list_types(), "limit": SUBJECTS_PER_TYPE}
-    by_type = defaultdict(list)
-    for row in _build_rows(fetch_all(_TOP_BY_TYPE, params)):
-        by_type[row.type].append(row)
-    return sorted(by_type.items(), key=lambda item: (-max(row.open for row in item[1]), item[0]))
-
-
 def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
-    """Return the subjects that match a type and an ID prefix, most open letters first.
+    """Return the subjects that match a status, a type and an ID prefix.
 
     A subject whose whole ID matches comes first, even if it has only notes or queued messages. Without a type filter,
     the search term may start with a type, as in "order 1042" or "order:1042".
@@ -100,40 +91,13 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         return CursorPage(rows=[])
     exact = find_exact(filters)
     filters = _split_search(filters)
-    subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0)
+    subjects = SubjectCount.objects.filter(recovery_status=STATUSES[filters.status], n__gt=0)
     if filters.type:
         subjects = subjects.alias(type_prefix=Left("type", TYPE_PREFIX))
         subjects = subjects.filter(type_prefix=filters.type[:TYPE_PREFIX], type=filters.type)
-    after = filters.after
-    if filters.q:
-        params = {
-            "type": filters.type,
-            "term": filters.q,
-            "after_count": after.count if after else None,
-            "after_key": after.id if after else None,
-            "salt": get_sort_salt(),
-            "version": get_view_version(),
-            "prefix": TYPE_PREFIX,
-            "scan_limit": SCAN_LIMIT,
-            "limit": filters.size + 1,
-        }
-        matches = fetch_all(_PREFIX_MATCHES, params)
-    else:
-        salted = Concat(Value(get_sort_salt()), "subject_key", output_field=TextField())
-        ranked = subjects.annotate(sort_key=Cast(MD5(salted), UUIDField()))
-        if after:
-            ranked = ranked.filter(n__lte=after.count).exclude(n=after.count, sort_key__lte=after.id)
-        ordered = ranked.order_by("-n", "sort_key").values_list(
-            "subject_key", "type", "id", "n", "sort_key", named=True
-        )
-        matches = list(ordered[: filters.size + 1])
-
-    cursor = None
-    if len(matches) > filters.size:
-        last = matches[filters.size - 1]
-        cursor = CountCursor(count=last.n, id=last.sort_key)
+    matches, cursor = _fetch_page(filters)
     exact_keys = {row.key for row in exact}
-    others = _build_rows([subject for subject in matches[: filters.size] if subject.subject_key not in exact_keys])
+    others = _build_rows([subject for subject in matches if subject.subject_key not in exact_keys])
     return CursorPage(
         rows=[*exact, *(row for row in others if row.total)],
         next=cursor,
@@ -141,6 +105,38 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         scan_limit=SCAN_LIMIT,
         is_indexing=bool(filters.q) and _has_unmasked_ids(),
     )
+
+
+def _fetch_page(filters: SubjectFilter) -> tuple[Sequence[Row], CountCursor | Cursor | None]:
+    """Return the rows of `_PAGE_SQL` for one page, and the cursor of the next."""
+    is_by_time = filters.sort == "last_seen"
+    params: dict[str, object] = {
+        "status": STATUSES[filters.status],
+        "type": filters.type,
+        "term": filters.q,
+        "after": None,
+        "after_key": None,
+        "salt": get_sort_salt(),
+        "version": get_view_version(),
+        "prefix": TYPE_PREFIX,
+        "scan_limit": SCAN_LIMIT,
+        "limit": filters.size + 1,
+    }
+    if after := filters.after:
+        params.update(after=after.at if isinstance(after, Cursor) else after.count, after_key=after.id)
+    subjects = (_PREFIX_MATCHES if filters.q else _SUBJECTS).format(column="last_seen_at" if is_by_time else "n")
+    rows = fetch_all(_PAGE_SQL.format(subjects=subjects), params)
+    if len(rows) <= filters.size:
+        return rows, None
+    last = rows[filters.size - 1]
+    if is_by_time:
+        return rows[: filters.size], Cursor(at=last.sort_value, id=last.sort_key)
+    return rows[: filters.size], CountCursor(count=last.sort_value, id=last.sort_key)
+
+
+def list_filter_types() -> list[str]:
+    """Return up to `MAX_TYPES` types that a filter can name, because they are neither truncated nor masked."""
+    return [name for name in _list_types() if 0 < len(name) < TYPE_PREFIX and mask_text(name) == name]
 
 
 def _list_types() -> list[str]:
@@ -157,7 +153,7 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     match = _TYPE_AND_ID.fullmatch(filters.q)
     if filters.type or not match:
         return filters
-    types = [name for name in _list_types() if len(name) < TYPE_PREFIX and mask_text(name) == name]
+    types = list_filter_types()
     types = [name for name in (match["type"], *types) if name in types and name.lower() == match["type"].lower()]
     return replace(filters, type=types[0], q=match["id"] or "") if types else filters
 
@@ -184,7 +180,7 @@ def find_exact(filters: SubjectFilter) -> list[SubjectRow]:
     """
     rows = _build_rows(fetch_all(sql, [[name for name, _id in candidates], [pk for _name, pk in candidates]]))
     noted = set(Note.objects.filter(subject_key__in=[row.key for row in rows]).values_list("subject_key", flat=True))
-    rows = [replace(row, is_queued=candidates[row.type, row.id]) for row in rows]
+    rows = [replace(row, is_exact=True, is_queued=candidates[row.type, row.id]) for row in rows]
     return [row for row in rows if row.total or row.is_queued or row.key in noted]
 
 

@@ -27,6 +27,13 @@ def test_order_number_opens_the_order_even_if_it_was_recovered(page):
     assert find(page, " 1042 ").url == find(page, "#1042").url == "/subject/?type=order&id=1042"
 
 
+@pytest.mark.parametrize("text", ["order 1042", "Order #1042", "order:1042"])
+def test_type_and_id_open_the_subject_whatever_else_matches(page, text):
+    create_letter(subjects=[("order", "1042"), ("order", "10420"), ("invoice", "1042")], error=f"OSError: {text}")
+
+    assert find(page, text).url == "/subject/?type=order&id=1042"
+
+
 @pytest.mark.parametrize(
     "task_id", ["0a4bb4a6-5d0c-4b5e-9d37-1f6f2f4d8a11", "0a4bb4a65d0c4b5e9d371f6f2f4d8a11", "inv-7"]
 )

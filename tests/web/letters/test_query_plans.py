@@ -124,7 +124,7 @@ def test_group_page_query_needs_no_sort(grouped):
         (lambda: subject_detail.get_letter_page("order", "x", None), "deadletters_subjects_key"),
         (lambda: subjects.get_page(SubjectFilter()), "deadletters_subjects_top"),
         (lambda: subjects.get_page(SubjectFilter(type="customer")), "deadletters_subjects_top_type"),
-        (subjects.get_top_subjects_by_type, "deadletters_subjects_top_type"),
+        (subjects.list_filter_types, "deadletters_subjects_top_type"),
         (lambda: count_by_subject([get_subject_key("customer", "7")]), "subject_counts_pkey"),
     ],
     ids=["letters of a group", "letters of a subject", "subjects", "subjects of a type", "types", "counts"],

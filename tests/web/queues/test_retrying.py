@@ -281,7 +281,7 @@ def test_note_on_a_subject_without_letters_outlasts_its_message(page, shop):
     drain()
 
     assert shop.mailed == {1042: 1}
-    assert get_links(page.get("/search", {"q": "order 1042"}), "#subjects .subject") == [SUBJECT_URL]
+    assert page.get("/search", {"q": "order 1042"}).url == SUBJECT_URL
     assert "has phoned" in get_text(page.get(SUBJECT_URL), "#notes")
 
 

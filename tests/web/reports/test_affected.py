@@ -46,7 +46,10 @@ def get_sentence(response):
 
 
 def get_rows(response):
-    return [[get_text(cell) for cell in select(row, "td")] for row in select(response, "[data-row]")]
+    return [
+        [get_text(cell) for cell in select(row, "td:not(.latest-error, [data-label=Held])")]
+        for row in select(response, "[data-row]")
+    ]
 
 
 def download(page, url=f"{URL}.csv"):

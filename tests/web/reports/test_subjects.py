@@ -232,19 +232,40 @@ def test_history_combines_the_events_of_all_letters(page, operator):
 
     events = response.context["timeline"].events
     kinds = Counter(event.kind for event in events)
-    assert kinds == {"dead-lettered": 2, "sent": 1, "recovered": 1, "note": 1, "action": 1}
-    assert [event.at for event in events] == sorted((event.at for event in events), reverse=True)
+    assert kinds == {"dead-lettered": 3, "sent": 1, "recovered": 1, "note": 1, "action": 1}
+    assert [event.at for event in events] == sorted(event.at for event in events)
     assert "hunter2" not in response.text
 
 
-def test_error_is_listed_once_unless_it_repeats(page):
-    create_order_letter(error="OSError: disk full")
-    assert get_text(open_subject(page), "main").count("disk full") == 1
+def test_history_tells_failure_note_and_recovery_in_order(page):
+    letter = create_order_letter(error="OSError: disk full")
+    page.post("/subject/notes?type=order&id=1", {"text": "Disk replaced."})
+    url = get_url("letter_recover", letter.pk)
+    page.post(url, get_form_data(page.get(letter.get_absolute_url()), f"form[action='{url}']"))
 
+    events = select(open_subject(page), "#timeline li")
+
+    for event, text in zip(events, ["disk full", "Disk replaced.", "olga"], strict=True):
+        assert text in get_text(event)
+
+
+@pytest.mark.parametrize("url", ["/subjects/", "/subject/?type=order&id=1"])
+def test_poll_renders_the_page_only_after_a_change(page, url):
+    poll = select_one(page.get(url), "#page-poll")
+    version = page.get(poll["hx-get"], headers=HTMX | {"X-Version": "none"})["X-Version"]
+    assert page.get(poll["hx-get"], headers=HTMX | {"X-Version": version}).status_code == 204
     create_order_letter(error="OSError: disk full")
-    response = open_subject(page)
-    assert len(select(response, "#errors li")) == 1
-    assert not select(response, "#timeline")
+    rollup.roll_up()
+
+    response = page.get(poll["hx-get"], headers=HTMX | {"X-Version": version})
+
+    assert "disk full" in "".join(get_text(select_one(response, part)) for part in poll["hx-select-oob"].split(","))
+
+
+def test_summary_does_not_repeat_a_single_letter(page):
+    create_order_letter()
+
+    assert not select(open_subject(page), "#errors, #sources")
 
 
 def test_lists_show_the_latest_error_masked(page):
@@ -293,18 +314,29 @@ def test_subject_without_open_letters_has_no_actions(page):
     assert not select(open_subject(page), ".subject-header form")
 
 
-def test_list_shows_the_top_subjects_of_each_type(page):
-    for number in range(7):
-        for _ in range(number + 1):
-            create_letter(subjects=[("order", str(number)), ("customer", "7")])
-    create_letter(subjects=[("closed", "1")], status=RecoveryStatus.RECOVERED)
+def test_list_is_filtered_and_sorted_across_types(page):
+    for _ in range(2):
+        create_letter(subjects=[("customer", "7")])
+    create_order_letter()
+    create_letter(subjects=[("order", "2")], status=RecoveryStatus.HELD)
     rollup.roll_up()
-    create_letter(subjects=[("order", "6")])  # Not rolled up yet.
 
-    types = page.get("/subjects/").context["types"]
+    assert find(page) == [("customer", "7"), ("order", "1")]
+    assert find(page, sort="last_seen") == [("order", "1"), ("customer", "7")]
+    assert find(page, type="order") == [("order", "1")]
+    assert find(page, status="held") == [("order", "2")]
+    assert [each["value"] for each in select(page.get("/subjects/"), "[name=type] option")] == ["", "customer", "order"]
 
-    assert [(name, len(rows)) for name, rows in types] == [("customer", 1), ("order", 5)]
-    assert [(row.id, row.open) for row in types[1][1]] == [("6", 8), ("5", 6), ("4", 5), ("3", 4), ("2", 3)]
+
+def test_list_leads_to_the_letters_without_a_subject(page):
+    create_order_letter()
+    letter = create_letter()
+
+    response = page.get(select_one(page.get("/subjects/"), "#without-subject")["href"])
+    page.post(get_url("run_create"), {"scope": "matching", "filter": "subject=-"})
+
+    assert [row.letter for row in response.context["page"].rows] == [letter]
+    assert RecoveryRun.objects.get().items.get().dead_letter_id == letter.pk
 
 
 @pytest.mark.parametrize("term", ["order 1042", "Order #1042", "order:1042", "order 10", "order"])
@@ -375,14 +407,17 @@ def test_exact_match_comes_first_and_only_once(page):
     assert len({(row.type, row.id) for row in [*first.rows, *rest.rows]}) == 28
 
 
-@pytest.mark.slow
-def test_pages_contain_every_subject_once(page):
-    for number in range(60):
-        create_letter(subjects=[("order", str(number))])
+@pytest.mark.parametrize("sort", ["letters", "last_seen"])
+@pytest.mark.parametrize("term", ["", "A"])
+def test_pages_contain_every_subject_once(page, sort, term):
+    for letter in range(4):
+        create_letter(subjects=[("order", f"A{letter}-{number}") for number in range(15)])
     rollup.roll_up()
+    search.update_index()
 
-    first = page.get("/subjects/", {"type": "order"}).context["page"]
-    rest = page.get("/subjects/", {"type": "order", "after": str(first.next)}).context["page"]
+    first = page.get("/subjects/", {"sort": sort, "q": term}).context["page"]
+    rest = page.get("/subjects/", {"sort": sort, "q": term, "after": str(first.next)}).context["page"]
+    assert len(rest.rows) == 10
     assert len({row.id for row in [*first.rows, *rest.rows]}) == 60
     assert rest.next is None
 

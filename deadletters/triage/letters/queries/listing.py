@@ -23,6 +23,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.base.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
+from deadletters.base.filters.letters import NO_SUBJECT
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.conf import conf
@@ -529,6 +530,8 @@ def _get_unindexed_condition(filters: LetterFilter) -> Q:
         condition &= match_perspective(filters.perspective)
     if filters.is_unassigned:
         condition &= Q(owner=None) | Q(owner="")
+    if filters.subject == NO_SUBJECT:
+        condition &= Q(~Exists(DeadLetterSubject.objects.filter(dead_letter=OuterRef("pk"))))
     return condition
 
 

@@ -226,7 +226,7 @@ def test_subject_filter_round_trips() -> None:
     filters = SubjectFilter.parse({"type": "order", "q": "a:b", "after": str(after), "size": "100"})
 
     assert filters == SubjectFilter(type="order", q="a:b", after=after, size=100)
-    assert filters.query() == "type=order&q=a%3Ab&size=100"
+    assert filters.query() == "q=a%3Ab&type=order&size=100"
 
 
 def test_all_errors_are_reported_at_once():
