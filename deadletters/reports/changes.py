@@ -25,6 +25,11 @@ SELECT {_LATEST_ACTION},
                SELECT fingerprint FROM deadletters_group_fingerprints WHERE group_id = ANY (%(ids)s::uuid[]))))
 """  # noqa: S608 - built from constants
 
+_RUNS = """
+SELECT run_id, state FROM deadletters_recovery_runs WHERE state IN ('preparing', 'ready', 'running', 'paused')
+ ORDER BY created_at DESC, run_id DESC LIMIT 100
+"""
+
 
 def get_actions_state() -> object:
     """Return a value that changes with each audited action and each note."""
@@ -39,3 +44,8 @@ def get_letters_state() -> object:
 def get_groups_state(group_ids: Sequence[UUID]) -> object:
     """Like `get_actions_state`, but the value also changes with these groups and the counts of their letters."""
     return fetch_all(_GROUPS, {"ids": uuid_array(group_ids)})
+
+
+def get_runs_state() -> object:
+    """Return a value that changes when one of the newest 100 unfinished runs starts, pauses or ends."""
+    return fetch_all(_RUNS, [])

@@ -13,7 +13,7 @@ from tests.support.polls import list_polled_urls
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-PAGES_WITH_NOTES = ["letter", "group"]
+PAGES_WITH_NOTES = ["letter", "group", "subject"]
 HIDE_TAB = """(hidden) => {
     Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
     document.dispatchEvent(new Event("visibilitychange"));

@@ -37,6 +37,7 @@ from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.recovery.window import FAILED
+from deadletters.reports.changes import get_letters_state, get_runs_state
 from deadletters.triage.groups.queries import filter_objects, lookup
 from deadletters.triage.letters.queries import timeline
 from deadletters.triage.letters.queries.counts import count_letters
@@ -49,6 +50,7 @@ from deadletters.web.common.forms import VersionedActionForm
 from deadletters.web.common.http import get_referring_page, report_cancellation, wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
+from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.recovery.forms import PatchForm, RunActionForm, StartForm
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
@@ -66,6 +68,7 @@ MAX_OPEN_REVIEWS = 5
 
 @require_permission(permissions.VIEW)
 @require_safe
+@skip_unchanged(lambda _request: (get_letters_state(), get_runs_state()))
 def run_list(request: HttpRequest) -> HttpResponse:
     """List the runs, newest first."""
     context = bind_filter_form(request, RunFilter, "group")

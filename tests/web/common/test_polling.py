@@ -6,11 +6,11 @@ import pytest
 import time_machine
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, Note
+from deadletters.models import DeadLetter, Note, RecoveryRun, RunState
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters import services
 from deadletters.web.common import polling
-from tests.support.factories import create_letter
+from tests.support.factories import create_letter, create_run
 from tests.support.polls import Poll, list_polled_urls
 
 pytestmark = pytest.mark.django_db
@@ -20,6 +20,9 @@ SECTIONS = {
     "letters": "#new-letters",
     "group": "#page-poll",
     "groups": "#group-rows",
+    "subject": "#page-poll",
+    "subjects": "#page-poll",
+    "runs": "#results",
     "overview": "#overview-groups",
 }
 
@@ -65,6 +68,15 @@ def test_letter_shows_a_new_note_on_its_subject(page, letter):
     Note.objects.create(subject_key=letter.subjects.get().subject_key, text="Paid by phone", author="vera")
 
     assert "Paid by phone" in poll.send().text
+
+
+def test_run_list_finds_a_run_that_has_paused_itself(page, letter):
+    create_run([letter], state=RunState.RUNNING)
+    poll = start_poll(page, letter, "runs")
+
+    RecoveryRun.objects.update(state=RunState.PAUSED)
+
+    assert poll.send().status_code == 200
 
 
 def test_version_expires(page, letter):
