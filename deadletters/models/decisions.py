@@ -10,7 +10,7 @@ from django.utils.translation import gettext_lazy as _
 class DecisionKind(models.TextChoices):
     """Who ends a wait."""
 
-    AUTOMATIC = "automatic", _("Automatic")
+    AUTOMATIC = "automatic", _("Being recovered")  # Also in a recovery that a person has started.
     NEEDS_PERSON = "needs_person", _("Needs a person")
     SET_ASIDE = "set_aside", _("Set aside")  # By a person's own hold, mute or pause.
     CLOSED = "closed", _("Closed")

@@ -41,6 +41,19 @@ def test_recovery_names_its_sender_only_if_it_is_manual(page, run_kind):
     assert ("olga" if run_kind in (None, RunKind.MANUAL) else "Automatic") in label
 
 
+def test_pages_of_groups_do_not_call_a_manual_recovery_automatic(page):
+    letter = create_grouped_letter()
+    page.post(get_url("letter_recover", letter.pk))
+    labels = {
+        get_letter_group(letter).get_absolute_url(): ".next-step h3",
+        get_url("group_list"): ".group-wait",
+        get_url("overview"): "#automatic h2",
+    }
+
+    for url, selector in labels.items():
+        assert "automatic" not in get_text(page.get(url), selector).lower()
+
+
 def test_letter_that_waits_in_a_manual_run_names_its_user(page):
     letter = create_grouped_letter()
     create_run([letter], state=RunState.RUNNING, starts_at=NOON, confirmed_at=NOON, actor="ann")
