@@ -33,7 +33,6 @@ from deadletters.contents.subjects import fields as subject_fields
 from deadletters.contents.subjects import listing as subjects
 from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.queries import (
-    count_unfinished,
     get_subject_key,
     list_subject_queues,
     names_subject,
@@ -90,9 +89,8 @@ def _count_unseen() -> int:
 
 
 def _get_state(request: HttpRequest) -> object:
-    subject_type, subject_id = _get_subject_or_404(request)
-    queued = list_subject_queues(subject_type, subject_id) and count_unfinished(subject_type, [subject_id])
-    return get_letters_state(), queued
+    """Return None while the subject has queued messages, whose attempts change no letter."""
+    return None if list_subject_queues(*_get_subject_or_404(request)) else get_letters_state()
 
 
 @require_permission(permissions.VIEW)
@@ -258,9 +256,7 @@ def _get_context(
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,
         "queued": load_section("queued messages", lambda: _list_queued(subject_type, subject_id)),
-        "related_notes": get_related_notes(
-            [row.letter.pk for row in page.rows], ~Q(subject_key=key), Q(dead_letter=None)
-        ),
+        "related_notes": get_related_notes([row.letter.pk for row in page.rows], ~Q(subject_key=key)),
         "timeline": subject_detail.get_timeline(page.rows, notes["notes"]),
         "streams": subject_detail.get_streams(page.rows),
         "filters": filters,

@@ -129,18 +129,32 @@ def test_row_stays_under_the_pointer_when_the_page_grows_above_it(visit):
     assert row.bounding_box()["y"] == pytest.approx(top, abs=1)
 
 
-def test_note_that_arrives_just_before_the_click_stops_the_recovery(visit, letter):
+def test_hold_that_arrives_just_before_the_click_stops_the_recovery(visit, letter, lead):
     page = visit("letter")
     button = page.get_by_role("button", name="Recover")
     button.hover()
-    Note.objects.create(dead_letter=letter, text="Paid by phone", author="vera")
+    services.change_letter(dead_letter_id=letter.pk, user=lead, action="hold")
     poll(page)
     expect(page.locator("#poll-status")).to_contain_text("paused")
 
     button.click()
 
+    expect(page.locator("#state .conflict")).to_be_visible()
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD
+
+
+def test_note_that_a_poll_brings_stops_the_recovery_once(visit, letter):
+    page = visit("letter")
+    Note.objects.create(dead_letter=letter, text="Paid by phone", author="vera")
+    poll(page)
     expect(page.locator("#notes").get_by_text("Paid by phone")).to_be_visible()
+
+    page.get_by_role("button", name="Recover").click()
+    expect(page.locator("#state .conflict")).to_be_visible()
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+
+    page.get_by_role("button", name="Recover").click()
+    expect(page.locator("#state .state-recovering")).to_be_visible()
 
 
 def test_hidden_tab_does_not_poll_and_catches_up_when_shown(visit, letter, lead):

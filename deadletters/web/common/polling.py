@@ -32,12 +32,12 @@ def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View
     def decorator(view: View[P]) -> View[P]:
         @wraps(view)
         def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
-            state = get_state(request, *args, **kwargs) if is_poll(request) else None
-            if state is None:
+            if not (wants_fragment(request) and "X-Version" in request.headers):
                 return view(request, *args, **kwargs)
+            state = get_state(request, *args, **kwargs)
             digest, now = get_digest(request.get_full_path(), state), int(time.time())
             seen = request.headers["X-Version"]
-            if any(seen == f"{digest}-{now - age}" for age in range(MAX_AGE_SECONDS)):
+            if state is not None and any(seen == f"{digest}-{now - age}" for age in range(MAX_AGE_SECONDS)):
                 return HttpResponse(status=HTTPStatus.NO_CONTENT, headers={"X-Version": seen})
             response = view(request, *args, **kwargs)
             response["X-Version"] = f"{digest}-{now}"
@@ -46,7 +46,3 @@ def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View
         return wrapper
 
     return decorator
-
-
-def is_poll(request: HttpRequest) -> bool:
-    return wants_fragment(request) and "X-Version" in request.headers

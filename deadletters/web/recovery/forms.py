@@ -54,7 +54,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
     skip_noted = forms.BooleanField(
         label=_("Skip letters that have notes"),
-        help_text=_("Only this run skips them. To stop a policy too, hold them."),
+        help_text=_("Notes that are added after you confirm do not count. To stop a policy too, hold the letters."),
         required=False,
     )
     by_name = forms.BooleanField(

@@ -38,9 +38,10 @@
     "details:is(.menu, .popover)[open]",
     "[data-opened][open]",
     ".current",
+    "[role=alert]:focus",
     "form.htmx-request",
     // A user who is about to press Recover has no time to read a new note or hold. The old form is refused instead.
-    "form[hx-post] :is([data-key=r], [data-row-key=r]):is(:hover, :focus-visible)",
+    ":is([name=latest_note] ~ button, [data-row-key=r]):is(:hover, :focus-visible)",
   ].join();
 
   // A poll must not discard input, a selection, an element that the user expanded or the target of a pending action.
@@ -136,6 +137,15 @@
     for (const [name, since] of requestedAt) if (Date.now() - since > STALE_AFTER_MS) stale.add(name);
   }
 
+  // A note that a poll brings may go unnoticed, so it still stops the next recovery once. Call this before the swap.
+  function keepLatestNote(section) {
+    const seen = section.querySelector("[name=latest_note]")?.value;
+    if (seen === undefined) return;
+    queueMicrotask(() => {
+      for (const field of document.querySelectorAll("[name=latest_note]")) field.value = seen;
+    });
+  }
+
   // The parts of a response are swapped together or not at all, because a form vouches for what the others show.
   document.addEventListener("htmx:beforeSwap", ({ detail }) => {
     const section = detail.requestConfig?.elt;
@@ -148,7 +158,9 @@
       return;
     }
     versions.set(sectionKey(section), detail.xhr.getResponseHeader("X-Version"));
-    if (detail.shouldSwap) anchorRow(replacements.map(({ current }) => current));
+    if (!detail.shouldSwap) return;
+    anchorRow(replacements.map(({ current }) => current));
+    keepLatestNote(section);
   });
 
   // The response to an earlier poll would undo on the page what an action has just done.

@@ -56,7 +56,7 @@ def test_note_is_shown_above_the_button(page, target):
         response = page.get(url)
         assert get_notes(response) == ["Do not recover."]
         assert select_one(response, ".related-notes").find_next("form", action=action)
-    assert "Do not recover." in get_text(page.get("/subject/?type=customer&id=1"), "main")
+    assert "Do not recover." in get_text(page.get("/subject/?type=customer&id=1"), ".notes")
 
 
 def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
