@@ -12,6 +12,7 @@ from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 from deadletters.standalone.embedded.services import temporary_data_dir
 from deadletters.standalone.environment import ADMIN_USERNAME
+from tests.support.browser import open_menu
 from tests.support.launcher import get_free_port
 from tests.support.programs import require_program
 
@@ -42,7 +43,7 @@ def open_group(page: Page, error: str) -> None:
 
 def show_overview(page: Page) -> Locator:
     page.goto("/")
-    return page.locator(".group-table [data-row]").nth(3)
+    return page.locator("#overview-groups")
 
 
 def show_group(page: Page) -> Locator:
@@ -53,7 +54,7 @@ def show_group(page: Page) -> Locator:
 def show_letter(page: Page) -> Locator:
     open_group(page, "CardDeclined [insufficient_funds]")
     page.get_by_role("link", name="View this letter").click()
-    return page.locator("#state")
+    return page.locator("#error")
 
 
 def show_subject(page: Page) -> Locator:
@@ -105,6 +106,7 @@ def show_messages(page: Page) -> Locator:
 
 def show_dead_letter(page: Page) -> Locator:
     page.goto("/queues/inbox/?type=shop.SendReceipt&payload=customer=ines-4")
+    open_menu(page)
     page.get_by_role("button", name="Dead-letter all").click()
     return page.locator("#selected [data-row]").nth(1)
 

@@ -9,7 +9,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues import NewMessage, send_many
 from queues.conf import QueueSettings
 from queues.models import InboxMessage
-from tests.support.browser import sign_in
+from tests.support.browser import open_menu, sign_in
 from tests.support.launcher import wait_until
 from tests.system.worker.conftest import fork_server, shop
 
@@ -67,6 +67,8 @@ def test_operator_pauses_finds_removes_and_resumes_in_twelve_clicks(open_page, s
     type_in(page.get_by_label("Payload"), f"customer={CUSTOMER}")
     page.keyboard.press("Enter")
     page.wait_for_url("**payload=customer*")
+    clicks.append("More")
+    open_menu(page)
     click("button", "Dead-letter all")
     type_in(page.get_by_label("Comment"), "The customer has left.")
     click("button", "Dead-letter 2,500 messages")

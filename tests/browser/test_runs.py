@@ -13,6 +13,7 @@ from deadletters.triage.groups import rollup
 from queues import send
 from tests.support.browser import find_accessibility_problems, sign_in
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.factories import create_letter, create_run
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, run_to_completion
 
@@ -105,3 +106,18 @@ def test_buttons_of_a_review_do_not_break_words_on_a_phone(open_page, lead):
     )
 
     assert lines == 1
+
+
+def test_choice_to_skip_survives_reading_all_notes(open_page, operator):
+    letters = [create_letter() for _ in range(12)]
+    for letter in letters[:11]:
+        letter.notes.create(text="Paid by phone", author="vera")
+    page = open_page()
+    sign_in(page, "olga", create_run(letters).get_absolute_url())
+    skip = page.get_by_label("Skip 11 letters")
+    skip.check()
+
+    page.locator("#noted-letters [rel=next]").click()
+
+    expect(page.locator("#noted-letters li")).to_have_count(1)
+    expect(skip).to_be_checked()

@@ -55,4 +55,4 @@ def find_overflow(page: Page) -> list[str]:
 
 def open_menu(page: Page) -> None:
     """Open the page's menu of rare and destructive actions."""
-    page.locator(".action-menu > summary").click()
+    page.locator(".action-menu > summary:visible").click()

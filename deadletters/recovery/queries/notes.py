@@ -17,7 +17,7 @@ from deadletters.triage.letters.queries.notes import get_related_notes
 from queues.db import fetch_all
 
 PAGE_SIZE = 10
-NOTES_PER_TARGET = 3
+NOTES_PER_TARGET = 20
 SUBJECTS_PER_LETTER = 3
 
 NOTED_ITEMS_SQL = """

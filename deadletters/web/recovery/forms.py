@@ -5,6 +5,7 @@ from typing import Any
 
 from django import forms
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext
 
 from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.connectors.registry import load_all_connectors
@@ -54,7 +55,10 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
     skip_noted = forms.BooleanField(
         label=_("Skip letters that have notes"),
-        help_text=_("Notes that are added after you confirm do not count. To stop a policy too, hold the letters."),
+        help_text=_(
+            "A note on a group, or one added after you confirm, skips nothing. A policy may still send "
+            "a skipped letter unless you hold it."
+        ),
         required=False,
     )
     by_name = forms.BooleanField(
@@ -135,6 +139,9 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
     def set_run_notes(self, notes: RunNotes | None) -> None:
         self.initial["latest_note"] = notes.latest_id if notes else 0
+        if notes:
+            label = ngettext("Skip %(count)s letter with a note", "Skip %(count)s letters with notes", notes.total)
+            self["skip_noted"].label = label % {"count": f"{notes.total:,}"}
 
     @property
     def presets(self) -> list[tuple[Any, str]]:

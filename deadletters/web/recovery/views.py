@@ -35,6 +35,7 @@ from deadletters.recovery import patching, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
+from deadletters.recovery.queries.notes import get_run_notes
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.recovery.window import FAILED
 from deadletters.reports.changes import get_letters_state, get_runs_state
@@ -114,6 +115,9 @@ def detail(request: HttpRequest, run_id: UUID) -> HttpResponse:
         filters = RunPageFilter.parse(request.GET)
     except ValidationError as error:
         return invalid_request(request, error_message(error))
+    if wants_fragment(request) and request.headers.get("HX-Target") == "noted-letters":
+        context = {"run": run, "notes": get_run_notes(run, int(filters.notes_page)), "now": timezone.now()}
+        return render(request, "deadletters/recovery/_notes.html", context)
     if not (wants_fragment(request) and "X-Version" in request.headers):
         return _render_run(request, run, filters=filters)
     if run.awaits_start:  # The letters have been selected since the page was loaded.

@@ -201,7 +201,7 @@ def test_invalid_input_is_kept_in_the_open_form(page, group, action, field, valu
 
     assert response.status_code == 422
     assert get_invalid_fields(response) == {field}
-    assert get_form_data(response, "details[open] form")[field] == [value]
+    assert get_form_data(response, ".popover[open]:not(details:not([open]) *) form")[field] == [value]
     assert not OperatorAction.objects.exists()
 
 

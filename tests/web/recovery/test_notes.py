@@ -110,7 +110,7 @@ def test_note_on_a_subject_of_many_letters_does_not_bury_another(page):
 
 def test_review_counts_a_letter_once_and_mentions_its_older_notes(page):
     letter = create_customer_letter()
-    for target in ["subject_key", *["dead_letter"] * 5]:
+    for target in ["subject_key", *["dead_letter"] * 22]:
         add_note(letter, target, "password=hunter2")
 
     response = page.get(create_run([letter]).get_absolute_url())
