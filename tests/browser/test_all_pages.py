@@ -13,7 +13,7 @@ from deadletters.triage.groups import rollup
 from deadletters.triage.letters import search
 from queues.models import Destination, ServiceInstance, SourcePause, Stream
 from tests.support.access_table import ACCESS_RULES
-from tests.support.browser import PHONE, find_accessibility_problems, find_overflow, sign_in
+from tests.support.browser import PHONE, find_accessibility_problems, find_overflow, open_menu, sign_in
 from tests.support.factories import create_letter, create_run
 from tests.support.rows import insert_row
 from tests.support.urls import get_url, get_url_params
@@ -104,3 +104,22 @@ def test_empty_error_and_account_pages_are_accessible(open_page):
     problems += check_pages(page, [*empty_pages, reverse("password_change"), "/missing", "/letters/?status=invalid"])
 
     assert not problems, "\n".join(problems)
+
+
+@pytest.mark.usefixtures("long_values")
+@pytest.mark.parametrize("viewport", [PHONE, {"width": 800, "height": 900}], ids=["phone", "tablet"])
+def test_pages_have_one_main_action_and_their_menus_fit_the_screen(open_page, viewport):
+    page = open_page(viewport=viewport)
+    sign_in(page, "lea")
+    menus = 0
+
+    for name in PAGE_NAMES:
+        page.goto(get_url(name))
+        assert page.locator(".primary:visible").count() <= 1, name
+        if page.locator(".action-menu:visible").count():
+            menus += 1
+            open_menu(page)
+            box = page.locator(".action-menu[open] > .menu-body").bounding_box()
+            assert 0 <= box["x"] <= viewport["width"] - box["width"], name
+
+    assert menus >= 5
