@@ -12,7 +12,6 @@ from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 from deadletters.standalone.embedded.services import temporary_data_dir
 from deadletters.standalone.environment import ADMIN_USERNAME
-from tests.support.browser import open_menu
 from tests.support.launcher import get_free_port
 from tests.support.programs import require_program
 
@@ -48,7 +47,7 @@ def show_overview(page: Page) -> Locator:
 
 def show_group(page: Page) -> Locator:
     open_group(page, "CardDeclined [insufficient_funds]")
-    return page.locator("#error .trace")
+    return page.locator("#trend")
 
 
 def show_letter(page: Page) -> Locator:
@@ -106,7 +105,7 @@ def show_messages(page: Page) -> Locator:
 
 def show_dead_letter(page: Page) -> Locator:
     page.goto("/queues/inbox/?type=shop.SendReceipt&payload=customer=ines-4")
-    open_menu(page)
+    page.locator("#bulk-matching summary").click()
     page.get_by_role("button", name="Dead-letter all").click()
     return page.locator("#selected [data-row]").nth(1)
 
