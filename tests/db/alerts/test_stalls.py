@@ -69,7 +69,8 @@ def test_blocked_perspective_is_named_before_and_after_it_has_a_letter(timeline)
         raise KeyError("total")
 
     subscribe()
-    timeline.run(28, lambda: append_event(f"order-{uuid4()}", "shop.Sold", {}), step=2)
+    # With the longest jitter, and rounded up to these steps, the ten attempts take over half an hour.
+    timeline.run(36, lambda: append_event(f"order-{uuid4()}", "shop.Sold", {}), step=2)
 
     stall, incident = (notification for _minute, notification in timeline.sent["default"])
     assert stall.title.startswith("Action needed for revenue.")
