@@ -35,7 +35,7 @@ def test_recover_queues_the_message(page, woken):
     ]
 
 
-def test_htmx_action_refreshes_everything_but_the_notes(page):
+def test_htmx_action_refreshes_everything_but_the_note_form(page):
     response = submit(page, "letter_recover", create_letter(), headers=HTMX)
 
     assert select(response, "#state .state-recovering")
@@ -44,6 +44,7 @@ def test_htmx_action_refreshes_everything_but_the_notes(page):
         "sharing",
         "details",
         "timeline",
+        "note-list",
     }
     assert not select(response, "html, #notes")
 
