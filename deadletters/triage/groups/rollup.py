@@ -20,7 +20,7 @@ from deadletters.models import (
     HourlyTotal,
     MinuteTotal,
 )
-from deadletters.triage.letters import descriptions
+from deadletters.triage.letters import descriptions, search
 from deadletters.triage.letters.backlogs import find_newest_work
 from queues.db import execute, fetch_value
 
@@ -63,22 +63,28 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
     return total
 
 
-@transaction.atomic
 def describe_new_groups() -> int:
     """Describe one batch of groups that have no title yet, within `DESCRIBE_SECONDS`. Return their number."""
     deadline = time.monotonic() + DESCRIBE_SECONDS
-    untitled = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")
-    groups = list(untitled[:DESCRIBE_BATCH_SIZE])
-    if len(groups) == DESCRIBE_BATCH_SIZE:  # An alert waits for the title.
+    untitled = FailureGroup.objects.filter(title="")
+    group_ids = list(untitled.values_list("pk", flat=True)[:DESCRIBE_BATCH_SIZE])
+    if not group_ids:
+        return 0
+    if len(group_ids) == DESCRIBE_BATCH_SIZE:  # An alert waits for the title.
         newest_ids = find_newest_work(_UNTITLED_SQL, DESCRIBE_BATCH_SIZE)
-        newest = untitled.in_bulk(newest_ids)
-        groups = list(dict.fromkeys([*(newest[pk] for pk in newest_ids if pk in newest), *groups]))
-        del groups[DESCRIBE_BATCH_SIZE:]
-    for count, group in enumerate(descriptions.describe_each(groups), 1):
-        group.save(update_fields=[*descriptions.FIELDS, "rules_version"])
-        if time.monotonic() >= deadline:
-            return count
-    return len(groups)
+        group_ids = list(dict.fromkeys([*newest_ids, *group_ids]))[:DESCRIBE_BATCH_SIZE]
+    search.index_samples(group_ids, deadline)
+    # The sample of a remaining group may be indexed already, gone or unreadable.
+    remaining = untitled.filter(pk__in=group_ids)
+    described = len(group_ids) - remaining.count()
+    with transaction.atomic():
+        groups = remaining.select_for_update(skip_locked=True).in_bulk()
+        for group in filter(None, map(groups.get, group_ids)):
+            if described and time.monotonic() >= deadline:
+                break
+            describe_group(group)
+            described += 1
+    return described
 
 
 def describe_group(group: FailureGroup) -> None:

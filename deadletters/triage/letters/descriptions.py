@@ -1,13 +1,11 @@
 """Derive a group's title, pattern, location and sample text from the masked error of its sample letter."""
 
-from collections.abc import Iterator, Sequence
-
 from django.db.models import Exists, OuterRef
 from django.db.models.functions import Left
 
 from deadletters.contents.errors.error_lines import get_error_line
 from deadletters.contents.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
-from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, get_view_version, mask_letter, read_letters
+from deadletters.contents.payloads.letters import MAX_FIELD_LENGTH, get_view_version
 from deadletters.contents.payloads.page_errors import ERROR_START, hide_in_letter_error
 from deadletters.contents.payloads.secrets import hide_secrets
 from deadletters.models import DeadLetter, FailureGroup, Occurrence
@@ -61,21 +59,6 @@ def describe(group: FailureGroup, *, in_request: bool = False) -> None:
     letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
     sample = letters.values_list(ERROR_START if in_request else _WHOLE_ERROR, "cause", "failure_reason").first()
     _describe_error(group, sample or (group.sample_line, "", FailureReason.UNKNOWN), in_request=in_request)
-
-
-def describe_each(groups: Sequence[FailureGroup]) -> Iterator[FailureGroup]:
-    """Like `describe`, but read many samples with each query. Yields each group when it has been described."""
-    by_sample = {group.sample_letter_id: group for group in groups if group.sample_letter_id}
-    remaining = dict.fromkeys(groups)
-    for letter_id, letter in read_letters(list(by_sample)):
-        if isinstance(letter, DeadLetter):
-            group = by_sample[letter_id]
-            describe_masked_error(group, mask_letter(letter).error, letter.cause, letter.failure_reason)
-            del remaining[group]
-            yield group
-    for group in remaining:
-        describe(group)
-        yield group
 
 
 def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, int], *, in_request: bool) -> None:

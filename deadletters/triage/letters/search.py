@@ -134,6 +134,17 @@ def update_index(seconds: float = 60) -> int:
             return total
 
 
+def index_samples(group_ids: Sequence[UUID], deadline: float) -> int:
+    """Index the stale samples of untitled groups in this order, until the monotonic deadline. Return their number.
+
+    The groups are described in the same pass, so that each error is masked once.
+    """
+    samples = dict(FailureGroup.objects.filter(pk__in=group_ids, title="").values_list("pk", "sample_letter_id"))
+    stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=samples.values()).values_list("pk", flat=True))
+    letter_ids = [sample_id for pk in group_ids if (sample_id := samples.get(pk)) and sample_id in stale_ids]
+    return _index_letters(letter_ids, deadline, smallest_first=False) if letter_ids else 0
+
+
 def clear_index() -> None:
     """Mark every row as stale, and give this process's rules precedence over any others."""
     IndexVersion.objects.filter(rules_version=get_view_version()).delete()
@@ -150,13 +161,17 @@ def clear_index() -> None:
 
 
 def build_entries(
-    letter_ids: Sequence[UUID], deadline: float, groups: Mapping[UUID | None, FailureGroup] | None = None
+    letter_ids: Sequence[UUID],
+    deadline: float,
+    groups: Mapping[UUID | None, FailureGroup] | None = None,
+    *,
+    smallest_first: bool = True,
 ) -> Iterator[LetterSearchEntry]:
     """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline.
 
     Also describes `groups`, given by the ID of their sample, which saves masking and parsing its error again.
     """
-    for letter_id, letter in read_letters(letter_ids, smallest_first=True):
+    for letter_id, letter in read_letters(letter_ids, smallest_first=smallest_first):
         try:
             if isinstance(letter, Exception):
                 entry = _build_hidden_entry(letter_id, letter)
@@ -210,13 +225,13 @@ def _index_fairly(letter_ids: Sequence[UUID], deadline: float) -> int:
     return indexed + _index_letters([pk for pk in letter_ids if pk not in done_ids], deadline)
 
 
-def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
+def _index_letters(letter_ids: Sequence[UUID], deadline: float, *, smallest_first: bool = True) -> int:
     # Nothing is locked while letters are masked. `reset_at` is read first, so it shows any later change to a letter.
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
     untitled = FailureGroup.objects.filter(title="", sample_letter_id__in=letter_ids)
     groups = {group.sample_letter_id: group for group in untitled}
-    built = {entry.pk: entry for entry in build_entries(letter_ids, deadline, groups)}
+    built = {entry.pk: entry for entry in build_entries(letter_ids, deadline, groups, smallest_first=smallest_first)}
     readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
     for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
         built[letter_id].has_unnamed_arguments = has_unnamed
@@ -291,10 +306,7 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
 
 
 def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
-    # Indexing the samples of new groups also describes them.
-    new_samples = FailureGroup.objects.filter(pk__in=group_ids, title="").values("sample_letter_id")
-    new_ids = list(get_stale(LetterSearchEntry).filter(pk__in=new_samples).values_list("pk", flat=True))
-    indexed = _index_letters(new_ids, deadline) if new_ids else 0
+    indexed = index_samples(group_ids, deadline)
     # A group's page takes its error from the sample's entry, which should not wait for a rebuild of all the others.
     rebuilt = get_stale(FailureGroup).filter(pk__in=group_ids)
     sample_ids = dict(rebuilt.values_list("pk", "sample_letter_id"))

@@ -77,7 +77,13 @@ def test_long_trace_is_scanned_once_and_only_its_first_frames_are_parsed(long_tr
     monkeypatch.setattr(stack_traces.java, "find_application_method", parse_frame)
 
     work()
+    assert not FailureGroup.objects.filter(title="").exists()
+    # The next task may run in another process.
+    stack_traces.parse_error_text.cache_clear()
+    masking._scan_trace.cache_clear()
+    search.update_index()
 
+    assert search.get_current_entries().count() == 5
     assert sum("step499" in call.args[0] for call in find_keys.call_args_list) == 5
     assert sum(call.args[0].startswith("at ") for call in parse_frame.call_args_list) == 5 * 3
     assert set(FailureGroup.objects.values_list("title", flat=True)) == {f"Storm{n}Exception" for n in range(5)}
@@ -175,6 +181,19 @@ def test_group_of_another_source_gets_its_title_ahead_of_a_backlog(quiet_group):
 
     assert "QuietError" in FailureGroup.objects.exclude(title="").values_list("title", flat=True)
     assert FailureGroup.objects.filter(title="").count() == 7
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_group_of_another_source_gets_its_title_when_time_is_short(quiet_group, monkeypatch, is_indexed):
+    monkeypatch.setattr(rollup, "DESCRIBE_BATCH_SIZE", 9)
+    monkeypatch.setattr(rollup, "DESCRIBE_SECONDS", 0)
+    monkeypatch.setattr(rollup, "find_newest_work", lambda query, limit: [quiet_group.pk])
+    if is_indexed:
+        search.update_index()
+        FailureGroup.objects.update(title="")
+
+    assert rollup.describe_new_groups() == 1
+    assert FailureGroup.objects.exclude(title="").get() == quiet_group
 
 
 def test_group_of_another_source_is_checked_for_its_policy_ahead_of_a_backlog(quiet_group):

@@ -446,12 +446,15 @@ def test_empty_list_shows_an_empty_state(page):
     assert select(page.get("/subjects/"), ".empty-state")
 
 
-def test_query_count_does_not_grow_with_rows(page):
+@pytest.mark.parametrize("change_index", [search.update_index, search.clear_index])
+def test_query_count_does_not_grow_with_rows(page, change_index):
     counts = []
     for number in (1, 30):
         for n in range(number):
             create_letter(subjects=[("order", "1"), (f"kind{n}", "x")], stream_id=uuid4(), error=f"Error{n}: x")
         rollup.roll_up()
+        search.update_index()
+        change_index()
         with CaptureQueriesContext(connection) as queries:
             page.get("/subject/", {"type": "order", "id": "1"})
             page.get("/subjects/")
