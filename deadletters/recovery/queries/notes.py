@@ -39,9 +39,9 @@ SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
 # The first letter of each note comes first, so that a customer with many letters cannot bury the note on one order.
 _PAGE_SQL = f"""
 SELECT dead_letter_id, count(*) OVER () AS total, max(max(note_id)) OVER () AS latest_note_id
-  FROM (SELECT *, row_number() OVER (PARTITION BY note_id ORDER BY position) AS turn FROM ({NOTED_ITEMS_SQL}) i) noted
+  FROM (SELECT *, row_number() OVER (PARTITION BY note_id ORDER BY position) AS rank FROM ({NOTED_ITEMS_SQL}) i) noted
  GROUP BY dead_letter_id
- ORDER BY max(note_id) FILTER (WHERE turn = 1) DESC NULLS LAST, min(position), dead_letter_id
+ ORDER BY max(note_id) FILTER (WHERE rank = 1) DESC NULLS LAST, min(position), dead_letter_id
  LIMIT %(limit)s OFFSET %(offset)s
 """  # noqa: S608 - built from constants
 

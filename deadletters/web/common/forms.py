@@ -14,6 +14,9 @@ from deadletters.audit.descriptions import FieldChange
 from deadletters.base.exceptions import add_service_error
 from deadletters.models import Note
 
+NOTES_NOT_LOADED = -1
+"""The value of `latest_note` if the query for the notes has failed."""
+
 
 class ActionForm(forms.Form):
     """A form whose cleaned data is passed to a service.
@@ -72,14 +75,17 @@ class NoteCheckingForm(ActionForm):
 
     latest_note = forms.IntegerField(widget=forms.HiddenInput, required=False)
 
-    def set_notes(self, notes: Sequence[Note] | None) -> None:
-        self.initial["latest_note"] = max((note.pk for note in notes or ()), default=0)
+    def set_notes(self, notes: Sequence[Note]) -> None:
+        self.initial["latest_note"] = max((note.pk for note in notes), default=0)
 
     def is_valid_without_new_notes(self) -> bool:
-        """Validate the form, add a conflict if a note is newer than the page, and return True if there is no error."""
+        """Validate the form, add a conflict if a note may be newer than the page, and return True if it is valid."""
         self.is_valid()
         seen, latest = self.cleaned_data.get("latest_note"), self.initial["latest_note"]
-        if seen is not None and seen < latest:
+        if seen not in (None, latest) and latest == NOTES_NOT_LOADED:
+            message = _("The check for new notes failed. Nothing was sent. Reload the page, or confirm again anyway.")
+            self.add_conflict(message=str(message), latest_note=latest)
+        elif seen is not None and max(seen, 0) < latest:
             message = _("A note was added after you loaded the page. Nothing was sent. Read the note and try again.")
             self.add_conflict(message=str(message), latest_note=latest)
         return not self.errors

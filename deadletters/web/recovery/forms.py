@@ -15,7 +15,7 @@ from deadletters.recovery import plan
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries.notes import RunNotes
 from deadletters.triage.queues.pauses import MAX_REASON_LENGTH
-from deadletters.web.common.forms import ActionForm, NoteCheckingForm, VersionedActionForm
+from deadletters.web.common.forms import NOTES_NOT_LOADED, ActionForm, NoteCheckingForm, VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
 """To start a larger run, the user has to type its number of letters."""
@@ -56,8 +56,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     skip_noted = forms.BooleanField(
         label=_("Skip letters that have notes"),
         help_text=_(
-            "A note on a group, or one added after you confirm, skips nothing. A policy may still send "
-            "a skipped letter unless you hold it."
+            "Counts the notes that are on a letter or its subjects when you confirm. A skipped letter keeps blocking "
+            "its stream, and a policy may send it unless you hold it. Identical calls without a note are still sent."
         ),
         required=False,
     )
@@ -138,7 +138,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             self.fields["count"] = forms.IntegerField(label=label)
 
     def set_run_notes(self, notes: RunNotes | None) -> None:
-        self.initial["latest_note"] = notes.latest_id if notes else 0
+        self.initial["latest_note"] = notes.latest_id if notes else NOTES_NOT_LOADED
         if notes:
             label = ngettext("Skip %(count)s letter with a note", "Skip %(count)s letters with notes", notes.total)
             self["skip_noted"].label = label % {"count": f"{notes.total:,}"}

@@ -2,6 +2,7 @@
 
 from io import StringIO
 from secrets import token_hex
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -10,6 +11,7 @@ from django.db import OperationalError, connection
 from django.test.utils import CaptureQueriesContext
 
 from deadletters.models import DeadLetterSubject, Note, RecoveryStatus
+from deadletters.recovery import preview
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters.queries.notes import get_related_notes
 from tests.support.factories import create_letter, create_run
@@ -221,6 +223,27 @@ def test_preview_says_when_notes_could_not_be_loaded(page, monkeypatch):
     monkeypatch.setattr("deadletters.recovery.preview.get_run_notes", fail)
 
     assert "could not be loaded" in get_text(select_one(page.get(url), "#related-notes"))
+
+
+@pytest.mark.parametrize(
+    ("keeps_failing", "has_note", "status"), [(True, True, 302), (False, False, 302), (False, True, 409)]
+)
+def test_failed_check_for_new_notes_stops_the_start_once(page, monkeypatch, keeps_failing, has_note, status):
+    letter = create_customer_letter()
+    run = create_run([letter])
+    data = get_form_data(page.get(run.get_absolute_url()), "#start .action-form")
+    if has_note:
+        add_note(letter, "dead_letter")
+    get_run_notes = Mock(wraps=preview.get_run_notes, side_effect=OperationalError, __name__="get_run_notes")
+    monkeypatch.setattr(preview, "get_run_notes", get_run_notes)
+
+    response = page.post(get_url("run_start", run), data)
+
+    run.refresh_from_db()
+    assert (response.status_code, run.confirmed_at) == (409, None)
+    if not keeps_failing:
+        get_run_notes.side_effect = None
+    assert page.post(get_url("run_start", run), get_form_data(response, "#start .action-form")).status_code == status
 
 
 @pytest.mark.parametrize("target", TARGETS)
