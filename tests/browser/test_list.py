@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, RecoveryStatus
-from tests.support.browser import PHONE, sign_in
+from tests.support.browser import PHONE, open_menu, sign_in
 from tests.support.factories import NOON, create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
@@ -32,6 +32,23 @@ def test_filtering_and_bulk_hold_work_without_javascript(open_page):
 
     expect(page.locator("[data-row] .state-held")).to_have_count(2)
     assert count_held() == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{}, {"viewport": PHONE}, {"viewport": PHONE, "java_script_enabled": False}])
+def test_selection_is_given_up_from_the_menu(open_page, options):
+    create_letter()
+    page = open_page(**options)
+    sign_in(page, "olga")
+    page.locator("[data-select-row]").check()
+    give_up = page.locator("#selection").get_by_role("button", name="Give up")
+    expect(give_up).to_be_hidden()
+
+    open_menu(page)
+    expect(give_up).to_be_in_viewport(ratio=1)
+    give_up.click()
+
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Give up")
 
 
 @pytest.mark.slow

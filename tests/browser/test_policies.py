@@ -36,6 +36,8 @@ def test_lead_adds_moves_and_deletes_a_policy(open_page, lead):
     assert find_overflow(page) == []
     page.get_by_role("link", name="Cancel").click()
     assert find_overflow(page) == []
+    page.get_by_label("More for “Never charge twice”").click()
+    assert find_overflow(page) == []
     page.get_by_role("link", name="Delete “Never charge twice”").click()
     page.get_by_role("button", name="Delete").click()
     expect(page.locator("#policies tbody tr")).to_have_count(1)
