@@ -101,7 +101,7 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return obj is None or allowed.covers(self.get_sources(obj))
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
-        """Say why a row is read-only, if that is because the user's permissions are limited to other sources."""
+        """Explain why a row is read-only, if that is because the user's permissions are limited to other sources."""
         if (obj := kwargs.get("obj")) and not self.has_change_permission(request, obj):
             needed = [name for name in self.get_permissions("change") if request.user.has_perm(name)]
             refusals = (explain_refusal(request.user, name, self.get_sources(obj)) for name in needed)

@@ -146,7 +146,7 @@
     });
   }
 
-  // The parts of a response are swapped together or not at all, because a form vouches for what the others show.
+  // The parts of a response are swapped together or not at all, so a form never has a newer version than the page shows.
   document.addEventListener("htmx:beforeSwap", ({ detail }) => {
     const section = detail.requestConfig?.elt;
     if (!isPoll(section)) return;

@@ -1,4 +1,4 @@
-"""What the letter pages say about waits and actions, and what they no longer offer."""
+"""The wording of waits and actions on the letter pages, and the absence of removed actions."""
 
 import pytest
 
@@ -102,6 +102,6 @@ def test_search_help_offers_the_task_but_no_decision(page):
 @pytest.mark.parametrize("query", ["disposition=retry_now", "decision=retry_now", "task=shop.Asked"])
 def test_old_and_new_parameters_filter_the_list(page, query):
     create_letter()
-    asked = create_letter(operator_disposition=Disposition.RETRY_NOW, message_type="shop.Asked")
+    letter = create_letter(operator_disposition=Disposition.RETRY_NOW, message_type="shop.Asked")
 
-    assert [row["id"] for row in select(page.get(f"/letters/?{query}"), "[data-row]")] == [f"row-{asked.pk}"]
+    assert [row["id"] for row in select(page.get(f"/letters/?{query}"), "[data-row]")] == [f"row-{letter.pk}"]
