@@ -14,7 +14,7 @@ from deadletters.contents.payloads import letters as masked
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters import services
-from deadletters.triage.letters.search import update_index
+from deadletters.triage.letters.search import clear_index, update_index
 from queues import Terminal, attributed, handles, on_dead_letter, send
 from queues.hooks import subscribe
 from queues.masking.text import MASK
@@ -69,6 +69,8 @@ def test_stored_letter_shows_the_error_without_the_secret(read, is_indexed):
     update_groups()
     if is_indexed:
         update_index()
+    else:
+        clear_index()  # The roll-up has indexed the sample.
 
     for url in [
         *(get_url(name, letter) for name in ("letter_detail", "letter_export", "letter_purge")),
