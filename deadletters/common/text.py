@@ -10,6 +10,7 @@ MASK = "••••••"
 # Includes the bidirectional overrides, which can make one name look like another, and any \r without \n.
 # A search is several times faster if its pattern starts with one set of characters.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069](?!(?<=\r)\n)")
+_PLAIN_BYTES = b"\t\n" + bytes(range(0x20, 0x7F))
 
 
 def is_storable_text(value: object) -> TypeGuard[str]:
@@ -35,7 +36,8 @@ def escape_controls(text: str) -> str:
         code_point = ord(match[0])
         return f"\\x{code_point:02x}" if code_point < 256 else f"\\u{code_point:04x}"
 
-    return make_storable(_CONTROL_CHARACTER.sub(escape, text))
+    is_plain = text.isascii() and not text.encode().translate(None, delete=_PLAIN_BYTES)  # Faster than a search.
+    return make_storable(text if is_plain else _CONTROL_CHARACTER.sub(escape, text))
 
 
 def truncation_marker(total: int, unit: str = "characters") -> str:

@@ -42,7 +42,8 @@ _MAX_NAME_LENGTH = 100
 _MAX_ESCAPE_LEVELS = 10
 _DOCUMENT_COST = 4
 """Each attempt to read JSON inside a string counts as this many further values."""
-_JSON_START = re.compile(r"""\{\s*+" | \[\s*+["{\[] | (?<!\\)"(?=[\[{ ]{0,9}+\\)""", re.VERBOSE)
+# Each alternative starts with a character, so that a search can skip ahead to it.
+_JSON_START = re.compile(r"""\{\s*+" | \[\s*+["{\[] | "(?<!\\")(?=[\[{ ]{0,9}+\\)""", re.VERBOSE)
 _TRUNCATION_MARKER = re.compile(r"… \(truncated, [\d,]+ characters\)\Z")
 _SCIENTIFIC_INTEGER = re.compile(r"\d\.\d{11,18}[eE]\+?1\d")
 

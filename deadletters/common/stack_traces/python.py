@@ -13,8 +13,9 @@ from deadletters.common.stack_traces.base import ParsedException, parse_exceptio
 MAX_FRAMES = 10
 """Application frames used per exception, counted from the innermost."""
 
+_HEADER_TEXT = "Traceback (most recent call last):"
 # With an optional prefix instead of two alternatives, a search could not skip ahead to the first letter.
-HEADER = re.compile(r"Traceback \(most recent call last\):|Exception Group Traceback \(most recent call last\):")
+HEADER = re.compile(f"{re.escape(_HEADER_TEXT)}|Exception Group {re.escape(_HEADER_TEXT)}")
 _FRAME = re.compile(r'\s+File "(?P<file>[^"]*)", line \d+, in (?P<function>.+)')
 _FILE_LINE = re.compile(r'\s*File "[^"]*", line \d+')
 _LOG_LEVEL = re.compile(r"(?:ERROR|CRITICAL|WARNING):")
@@ -41,7 +42,7 @@ class Frame(NamedTuple):
 
 def parse(lines: Sequence[str]) -> list[ParsedException]:
     """Return the exception chain, or an empty list if the lines contain no Python traceback."""
-    return parse_chain(lines) if any(map(HEADER.search, lines)) else []
+    return parse_chain(lines) if any(_HEADER_TEXT in line for line in lines) else []
 
 
 def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
@@ -88,7 +89,7 @@ def remove_retry_wrappers(chain: Sequence[ParsedException]) -> list[ParsedExcept
 def starts_with_summary(text: str) -> bool:
     """Return True for the drainer's format, whose first line is repeated in the traceback."""
     first_line, _, rest = text.partition("\n")
-    return HEADER.search(rest) is not None and not HEADER.search(first_line) and f"\n{first_line[:200]}" in rest
+    return _HEADER_TEXT in rest and _HEADER_TEXT not in first_line and f"\n{first_line[:200]}" in rest
 
 
 def trim_to_outermost(text: str) -> str:
