@@ -13,7 +13,7 @@ from deadletters.lifecycle.rules import HELD
 from deadletters.models import DeadLetter, Decision, FailureGroup, RecoveryPolicy
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.queries.waits import count_waits
-from deadletters.triage.letters import services
+from deadletters.triage.letters import search, services
 from deadletters.triage.letters.queries.sentences import describe_waits
 from tests.support.factories import create_letter, create_user
 from tests.support.protocol import RemoteWorker, acknowledgement
@@ -103,6 +103,7 @@ def test_letters_with_different_warnings_are_counted_apart():
 @pytest.mark.parametrize("fields", [{}, {"warnings": [warn("There is a copy.")]}])
 def test_number_of_queries_does_not_grow(django_assert_num_queries, fields):
     letter_ids = [create_waiting(**fields).pk for _ in range(5)]
+    search.clear_index()  # Otherwise the sample of the group needs fewer queries than the others.
     decisions = list(decide(letter_ids, now=timezone.now()).values())
     with CaptureQueriesContext(connection) as queries_for_one:
         describe_waits(decisions[:1])
