@@ -1,4 +1,4 @@
-"""Describe each source's workers for the Sources page, in a number of rows that does not grow with the fleet."""
+"""Describe each source's workers for the Sources page. Only a search loads more rows as the fleet grows."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -11,6 +11,7 @@ from deadletters.connectors.celery.workers import HAS_UNSENT_RECORDS, HAS_WARNIN
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE, IS_LIVE_SQL
 from queues.db import Row, fetch_all
+from queues.masking.text import mask_text
 
 MAX_LISTED = 20
 """The most rows in each of a source's lists."""
@@ -104,9 +105,11 @@ def describe_fleets(sources: Sequence[str], search: str = "") -> Mapping[str, Fl
 def _list_workers(sources: Sequence[str], search: str) -> QuerySet[SourceWorker]:
     shown = ("source", "name", "build", "destinations", "warnings", "spooled", "refused", "dropped")
     workers = SourceWorker.objects.filter(source__in=sources).only(*shown, "is_stopped", "last_seen_at")
+    if mask_text(search) != search:  # A match would confirm a guess at a masked queue or build.
+        return workers.none()
     if search:
         has_queue_or_build = (Q(destinations__contains=[search]) | Q(build=search)) & IS_LIVE
-        condition = has_queue_or_build | Q(name__icontains=search)
+        condition = has_queue_or_build | Q(name__in=_find_names(workers, search))
         # Among names, the shortest is the closest match.
         distance = Case(When(has_queue_or_build, then=0), default=Length("name"))
         number = Window(RowNumber(), partition_by="source", order_by=[distance, "-is_live", "-spooled", "name", "-pk"])
@@ -120,3 +123,13 @@ def _list_workers(sources: Sequence[str], search: str) -> QuerySet[SourceWorker]
         .filter(number__lte=MAX_LISTED)
         .order_by("number")
     )
+
+
+def _find_names(workers: QuerySet[SourceWorker], search: str) -> list[str]:
+    """Return the names whose masked text contains the search term, in any case.
+
+    SQL would compare the stored names, so a secret in a name could be guessed one character at a time. The number of
+    names is limited by `heartbeats.MAX_WORKERS`.
+    """
+    names = workers.order_by().values_list("name", flat=True).distinct()
+    return [name for name in names if search.casefold() in mask_text(name).casefold()]

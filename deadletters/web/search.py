@@ -73,7 +73,7 @@ def _search_further(
     letters_url = None if is_unknown_id else get_list_url(filters)
     if by_id:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
-    if queued.value and not queued.value.is_timed_out:
+    if queued.value and not (queued.value.is_timed_out or queued.value.unexamined):
         found = _list_other_messages(queued.value.pages, rows)
         if url := _choose_only_result(subjects.rows, found, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)

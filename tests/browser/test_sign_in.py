@@ -40,6 +40,13 @@ def sign_in_with_provider(page):
 
 
 @pytest.mark.usefixtures("provider")
+def test_oidc_request_has_a_pkce_challenge(client, db):
+    response = client.post("/accounts/oidc/sso/login/")
+
+    assert "code_challenge_method=S256" in response.url
+
+
+@pytest.mark.usefixtures("provider")
 def test_oidc_user_gets_a_new_account_without_permissions(open_page):
     response = sign_in_with_provider(open_page())
 

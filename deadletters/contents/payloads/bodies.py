@@ -68,7 +68,7 @@ def find_large_bodies(source: str, body_ids: Collection[UUID]) -> set[UUID]:
 
 
 def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]:
-    """Yield the bodies that exist. The small ones take one query, and each large one another."""
+    """Yield the bodies that exist, smallest first. The small ones take one query, and each large one another."""
     model, type_field = BODY_MODELS[source], "event_type" if source == PERSPECTIVES else "message_type"
 
     def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
@@ -77,8 +77,24 @@ def read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[MaskedBody]
         rows: QuerySet[Any] = model.objects.filter(pk__in=ids)
         return rows.values_list("pk", type_field, PARAMETERS, payload, metadata)
 
-    for row in select(body_ids, SMALL_BYTES):
+    for row in select(body_ids, SMALL_BYTES).order_by(select_size("event_data")):
         pk, _message_type, _parameters, data, metadata = row
         is_large = any(len(part or "") > SMALL_BYTES for part in (data, metadata))
         for columns in select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]:
             yield MaskedBody(source, *columns)
+
+
+def read_payloads(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID, MaskedJSON]]:
+    """Yield the ID and the masked payload of each body that exists."""
+    for body in read_bodies(source, body_ids):
+        yield body.id, body.payload
+
+
+def read_metadata(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID, MaskedJSON]]:
+    """Yield the ID and the masked metadata of each body that exists, without reading its payload."""
+    bodies: QuerySet[Any] = BODY_MODELS[source].objects.filter(pk__in=body_ids)
+    for pk, start in bodies.values_list("pk", select_json(F("metadata"), SMALL_BYTES + 1)):
+        text = start
+        if len(start or "") > SMALL_BYTES:
+            text = bodies.filter(pk=pk).values_list(select_json(F("metadata")), flat=True).first()
+        yield pk, mask_column(text)

@@ -108,6 +108,7 @@ class Preview:
         messages: The selected messages by type, destination or perspective.
         has_more: More than `MAX_MESSAGES` match. Those that were sent last are selected.
         left_out: The number of matching messages that the user's permission does not cover.
+        unexamined: The number of messages that are left out because their payloads could not be searched.
         paused, stopped: The numbers of selected messages that a pause covers, and that an operator has stopped.
     """
 
@@ -117,6 +118,7 @@ class Preview:
     effects: Effects
     has_more: bool
     left_out: int
+    unexamined: int
     paused: int
     stopped: int
 
@@ -130,9 +132,8 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     """
     authorize_ignoring_limits(user, PERMISSIONS[action])
     now = controls.database_now()
-    matching = list(
-        select_facts(source, _select(source, scope, now), "scheduled_for").order_by("-position")[: MAX_MESSAGES + 1]
-    )
+    messages, unexamined = _select(source, scope, now)
+    matching = list(select_facts(source, messages, "scheduled_for").order_by("-position")[: MAX_MESSAGES + 1])
     allowed = get_allowed_sources(user, PERMISSIONS[action])
     lanes = {row.lane for row in matching}
     covered = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
@@ -161,6 +162,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         effects=get_effects(source, rows, makes_letters=action == DEAD_LETTER),
         has_more=len(matching) > MAX_MESSAGES,
         left_out=len(matching[:MAX_MESSAGES]) - len(rows),
+        unexamined=unexamined,
         paused=sum(row.lane not in unpaused for row in rows),
         stopped=sum(row.scheduled_for >= STOPPED_UNTIL for row in rows),
     )
@@ -170,17 +172,18 @@ def _describe(scope: MessageFilter | Collection[UUID]) -> str:
     return mask_text(make_storable(scope.describe())) if isinstance(scope, MessageFilter) else _("Selected messages")
 
 
-def _select(source: str, scope: MessageFilter | Collection[UUID], now: datetime) -> QuerySet[Any]:
+def _select(source: str, scope: MessageFilter | Collection[UUID], now: datetime) -> tuple[QuerySet[Any], int]:
+    """Return the selected messages, and the number of payloads that the filter could not examine."""
     if not isinstance(scope, MessageFilter):
-        return get_queued(source).filter(pk__in=scope)
+        return get_queued(source).filter(pk__in=scope), 0
     messages = select_matching(source, scope, now)
     if not scope.payload:
-        return messages
+        return messages, 0
     matches = body_search.find_by_payload(source, messages.order_by("-position"), scope.payload, limit=MAX_MESSAGES + 1)
     if matches.is_timed_out:
         message = _("The search of the payloads ran out of time, so nothing was selected. Narrow the filter.")
         raise ValidationError(message, code="timed_out")
-    return get_queued(source).filter(pk__in=matches.ids)
+    return get_queued(source).filter(pk__in=matches.ids), matches.unexamined
 
 
 @transaction.atomic

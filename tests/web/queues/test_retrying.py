@@ -10,8 +10,9 @@ from deadletters.contents.subjects.holds import purge_unless_held
 from deadletters.models import DeadLetter, Note, RecoveryStatus
 from deadletters.triage.letters.search import update_index
 from deadletters.triage.queues import services
-from deadletters.triage.queues.queries import lanes
+from deadletters.triage.queues.queries import body_search, lanes
 from queues import Delay, Subject, append_event, attribute, handles, projects, publish, send
+from queues.core.payloads import PayloadLimits
 from queues.models import Destination, InboxMessage, SourcePause
 from queues.perspectives import subscribe
 from queues.upkeep.stats import get_stats
@@ -26,6 +27,13 @@ from tests.web.queues.conftest import MAIL, SHIP
 pytestmark = pytest.mark.django_db
 
 SUBJECT_URL = "/subject/?type=order&id=1042"
+
+
+@pytest.fixture(params=["short", "long"])
+def queue_length(request, monkeypatch):
+    """Run a test with both ways of searching. In a long queue, PostgreSQL chooses the bodies that are masked."""
+    if request.param == "long":
+        monkeypatch.setattr(body_search, "MIN_MASKED", 0)
 
 
 def get_row_ids(response):
@@ -298,6 +306,7 @@ def test_note_needs_the_permission_for_the_subjects_queue(signed_in, shop, sourc
 
 
 @pytest.mark.parametrize("key", ["id", "hex", "stream", "request", "trace", "type"])
+@pytest.mark.usefixtures("queue_length")
 def test_search_finds_a_message_that_has_never_run(page, shop, key):
     trace = uuid4().hex
     headers = {"x-request-id": "req-77123", "traceparent": f"00-{trace}-{'1' * 16}-01"}
@@ -331,6 +340,7 @@ def test_search_without_results_offers_the_payloads(page, shop, text):
     ("term", "orders"),
     [("7", [1, 2, 7]), ("customer=7", [1, 2]), ("ann", [7]), ("an", []), ("a=b", [4]), ('Zoë "Z"', [5]), ("1.50", [])],
 )
+@pytest.mark.usefixtures("queue_length")
 def test_payload_filter_matches_whole_values(page, shop, term, orders):
     customers = {1: 7, 2: ["7"], 3: 70, 4: "a=b", 5: {"name": 'Zoë "Z"'}, 7: "ann"}
     ids = {order: str(shop.mail(order, customer=customer)) for order, customer in customers.items()}
@@ -338,18 +348,21 @@ def test_payload_filter_matches_whole_values(page, shop, term, orders):
     assert get_row_ids(page.get("/queues/inbox/", {"payload": term})) == [ids[order] for order in orders]
 
 
+@pytest.mark.usefixtures("queue_length")
 def test_payload_filter_reads_payloads_that_are_stored_as_bytes(page, shop):
     message_id = shop.mail(1042, note="a NUL: \0")
 
     assert get_row_ids(page.get("/queues/inbox/", {"payload": "order=1042"})) == [str(message_id)]
 
 
+@pytest.mark.usefixtures("queue_length")
 def test_payload_filter_reads_the_events_of_perspectives(page, project_totals):
     append_event("a", "shop.Placed", {"order": 1042}), append_event("b", "shop.Placed", {"order": 7})
 
     assert "1042" in get_text(page.get("/queues/perspectives/", {"payload": "1042"}), ".message-excerpt")
 
 
+@pytest.mark.usefixtures("queue_length")
 def test_no_result_or_count_confirms_a_masked_value(page, shop, confirm):
     secret, guess = uuid4().hex, uuid4().hex
     send(MAIL, {"order": 1, "login": {"password": secret}}, headers={"x-api-key": secret})
@@ -374,9 +387,9 @@ def test_running_out_of_time_confirms_no_masked_value_or_part_of_one(page, shop,
     clock = iter(range(0, 10**9, 10**6))
     monkeypatch.setattr("deadletters.triage.queues.queries.body_search.monotonic", lambda: next(clock))
 
-    for text in (secret[:20], secret):
-        assert not select(page.get("/search", {"q": text}), "[data-timed-out]")
-        assert not select(page.get("/queues/inbox/", {"payload": text}), "[data-timed-out]")
+    for text in (secret[:20], secret, f"z{uuid4().hex}"):
+        assert " 1 " in get_text(page.get("/search", {"q": text}), "[data-unexamined]")
+        assert get_text(page.get("/queues/inbox/", {"payload": text}), "[data-unexamined]").startswith("1 ")
 
 
 def test_search_that_runs_out_of_time_says_so(page, shop, confirm, monkeypatch):
@@ -389,3 +402,40 @@ def test_search_that_runs_out_of_time_says_so(page, shop, confirm, monkeypatch):
         assert not select(response, ".empty-state")
         assert "No queued message" not in response.text
     assert confirm("dead_letter", "payload=1042").status_code == 400
+
+
+@pytest.mark.usefixtures("queue_length")
+def test_search_counts_the_payloads_that_it_could_not_examine(page, shop, confirm, submit):
+    too_long = "x" * PayloadLimits().offload_bytes
+    found = [shop.mail(1042, text=too_long), shop.mail(1042), shop.mail(1042, text="x" * 50_000)]
+    others = {shop.mail(1, text=too_long), shop.mail(2, text=too_long), shop.mail(3, text="x" * 50_000), shop.mail(4)}
+
+    response = page.get("/queues/inbox/", {"payload": "1042"})
+    confirmation = confirm("dead_letter", "payload=1042")
+    submit(confirmation)
+
+    assert get_row_ids(response) == [str(pk) for pk in found]
+    assert get_text(response, "[data-unexamined]").startswith("2 ")
+    assert get_text(confirmation, "[data-unexamined]").endswith(" 2")
+    assert set(InboxMessage.objects.values_list("pk", flat=True)) == others
+
+
+def test_search_of_letters_counts_the_payloads_that_it_could_not_examine(page, shop, confirm, submit):
+    too_long = "x" * PayloadLimits().offload_bytes
+    shop.mail(1, text=too_long), shop.mail(2, text=too_long), shop.mail(3)
+    submit(confirm("dead_letter"))
+    update_index()
+
+    assert get_text(page.get("/letters/", {"payload": "1042"}), "[data-limit=hidden]").startswith("2 ")
+
+
+def test_large_payloads_that_use_up_the_time_do_not_hide_small_ones(page, shop, monkeypatch):
+    shop.mail(1042, text="x" * 50_000)
+    small = shop.mail(1042)
+    clock = iter([0, 0, 10**6])
+    monkeypatch.setattr(body_search, "monotonic", lambda: next(clock))
+
+    response = page.get("/queues/inbox/", {"payload": "1042"})
+
+    assert get_row_ids(response) == [str(small)]
+    assert get_text(response, "[data-unexamined]").startswith("1 ")

@@ -94,24 +94,35 @@ class LetterPage(CursorPage[LetterRow]):
         skipped: Why letters may be missing. After `Omission.DEADLINE`, the page can have few or no rows, and `next`
             continues the search.
         unindexed: The letters that `Omission.INDEX` is about, counted up to `COUNT_CAP` + 1.
+        unsearchable: Likewise for `Omission.HIDDEN`.
     """
 
     newest: Cursor | None
     querysets: Sequence[QuerySet[DeadLetter]] = ()
     skipped: Sequence[Omission] = ()
     unindexed: int = 0
+    unsearchable: int = 0
 
     @property
     def skipped_messages(self) -> dict[str, str]:
         messages = {reason.value: reason.label % {"limit": f"{self.scan_limit:,}"} for reason in self.skipped}
         if self.unindexed:
-            count = f"{COUNT_CAP:,}+" if self.unindexed > COUNT_CAP else f"{self.unindexed:,}"
             messages[Omission.INDEX.value] = ngettext(
                 "%(count)s letter is still being indexed and was not searched.",
                 "%(count)s letters are still being indexed and were not searched.",
                 self.unindexed,
-            ) % {"count": count}
+            ) % {"count": _format_capped(self.unindexed)}
+        if self.unsearchable:
+            messages[Omission.HIDDEN.value] = ngettext(
+                "%(count)s payload is hidden or too large, and was not fully searched.",
+                "%(count)s payloads are hidden or too large, and were not fully searched.",
+                self.unsearchable,
+            ) % {"count": _format_capped(self.unsearchable)}
         return messages
+
+
+def _format_capped(count: int) -> str:
+    return f"{COUNT_CAP:,}+" if count > COUNT_CAP else f"{count:,}"
 
 
 def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
@@ -135,7 +146,8 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         skipped = [Omission.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
     unindexed = _count_unindexed(filters, now, COUNT_CAP)
-    skipped += _list_omissions(filters, now, unindexed)
+    unsearchable = _count_unsearchable(filters, now, COUNT_CAP)
+    skipped += _list_omissions(unindexed, unsearchable)
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
@@ -148,12 +160,13 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         querysets=querysets,
         skipped=skipped,
         unindexed=unindexed,
+        unsearchable=unsearchable,
     )
 
 
 def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
     """Return why a search cannot read every letter that the other terms select."""
-    return _list_omissions(filters, now, _count_unindexed(filters, now, 0))
+    return _list_omissions(_count_unindexed(filters, now, 0), _count_unsearchable(filters, now, 0))
 
 
 def _count_unindexed(filters: LetterFilter, now: datetime, cap: int) -> int:
@@ -161,11 +174,19 @@ def _count_unindexed(filters: LetterFilter, now: datetime, cap: int) -> int:
     return count_capped(querysets, cap, is_search=True) if querysets else 0
 
 
-def _list_omissions(filters: LetterFilter, now: datetime, unindexed: int) -> list[Omission]:
-    skipped = [Omission.INDEX] if unindexed else []
-    if filters.reads_payloads and not filters.searchable:
-        unsearchable = select_matching(replace(filters, searchable="no"), now=now, include_recovered=True)
-        skipped += [Omission.HIDDEN] if _exists(unsearchable) else []
+def _count_unsearchable(filters: LetterFilter, now: datetime, cap: int) -> int:
+    if not filters.reads_payloads or filters.searchable:
+        return 0
+    querysets = select_matching(replace(filters, searchable="no"), now=now, include_recovered=True)
+    return count_capped(querysets, cap, is_search=True)
+
+
+def _list_omissions(unindexed: int, unsearchable: int) -> list[Omission]:
+    skipped = []
+    if unindexed:
+        skipped.append(Omission.INDEX)
+    if unsearchable:
+        skipped.append(Omission.HIDDEN)
     return skipped
 
 

@@ -1,47 +1,42 @@
 """Search the payloads and headers of queued messages, which have no index.
 
-PostgreSQL finds the candidates in the stored bodies. A candidate counts only if its masked body matches too, so that no
-result or count confirms a masked value. Masking takes time, which could confirm one too. So a part of a value is never
-a candidate, nor is a value under a secret name.
+Only a masked body can match, so no result confirms a masked value. Masking is slow, however. If the search term decided
+which bodies are masked, the time of a request would show whether a secret contains the term. Therefore:
+
+- Large bodies, and those that are stored only as bytes, are masked whatever the term is, until the time runs out.
+- So are the small bodies, if there are at most `MIN_MASKED`.
+- A longer queue cannot be masked within a request, so PostgreSQL chooses candidates among its small bodies. It compares
+  only whole values. Never compare a part of a stored value, because a secret could then be guessed piece by piece.
 """
 
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db import DatabaseError
-from django.db.models import (
-    BinaryField,
-    BooleanField,
-    Exists,
-    F,
-    Func,
-    IntegerField,
-    JSONField,
-    OuterRef,
-    Q,
-    QuerySet,
-    Subquery,
-    TextField,
-    Value,
-)
+from django.db.models import BooleanField, Exists, F, Func, JSONField, OuterRef, Q, QuerySet, Subquery, TextField, Value
 from django.db.models.functions import Cast
-from django.db.models.lookups import GreaterThan, IRegex
+from django.db.models.lookups import GreaterThan
 
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.json_text import dump_json
+from deadletters.common.request_ids import TRACE_FORMATS
 from deadletters.conf import conf
-from deadletters.contents.payloads.bodies import MaskedBody, get_body_column, read_bodies
+from deadletters.contents.payloads.bodies import get_body_column, read_metadata, read_payloads
 from deadletters.contents.payloads.identifiers import find_identifiers
+from deadletters.contents.payloads.letters import SMALL_BYTES, select_size, select_stored_size
 from queues.core.payloads import PLACEHOLDER_KEY
 from queues.core.sources import PERSPECTIVES
-from queues.masking.documents import Masked
+from queues.masking.documents import Masked, MaskedJSON
 from queues.masking.text import find_secret_keys
 from queues.models import StoredEvent
 
+MIN_MASKED = 200
+"""The number of small bodies that a search masks even if fewer are candidates."""
 MAX_CANDIDATES = 200_000
 """More than can be masked in the time of a request."""
 BODIES_PER_QUERY = 200
@@ -49,24 +44,66 @@ BODIES_PER_QUERY = 200
 _LITERAL = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]{1,99})?")
 
 
-class Matches(NamedTuple):
-    """The IDs of matching messages, in the order of the query. With `is_timed_out`, there may be others."""
+@dataclass
+class Matches:
+    """The result of a search.
 
-    ids: list[UUID]
-    is_timed_out: bool
+    Attributes:
+        ids: The matching messages, in no particular order. They include the first `limit` matches of the query.
+        unexamined: The number of other messages that might match, because their body is partly hidden or because the
+            time ran out. It is 0 if there was not even time to count the messages.
+        is_timed_out: The time ran out before the small bodies had been searched.
+    """
+
+    ids: list[UUID] = field(default_factory=list)
+    unexamined: int = 0
+    is_timed_out: bool = False
 
 
-class _Search(NamedTuple):
-    """A search for `value`. `is_candidate` and `names`, those of the members that have it, read the stored body."""
+@dataclass(frozen=True, kw_only=True)
+class _Search:
+    """A search of either payloads or headers. The expressions read the row that stores a body.
+
+    Attributes:
+        value: The value to find.
+        size: The size of the searched document, in bytes.
+        is_large: Matches the bodies that PostgreSQL must not compare with the value.
+        is_candidate: Matches the bodies that have the whole value, whether or not it is masked.
+        names: The names of the members that have the value, as a JSON array.
+        read: Takes a source and the IDs of bodies, and yields each ID with its masked document.
+        is_match: Tests a masked document.
+    """
 
     value: str
+    size: Func
+    is_large: Q
     is_candidate: Q
     names: Func
-    is_match: Callable[[MaskedBody], bool]
+    read: Callable[[str, Collection[UUID]], Iterator[tuple[UUID, MaskedJSON]]]
+    is_match: Callable[[MaskedJSON], bool]
+
+
+class _Message(NamedTuple):
+    id: UUID
+    body_id: UUID
+
+
+@dataclass
+class _Examined:
+    """The messages that match, and the numbers of those that do not and of those whose hidden part might."""
+
+    matching_ids: list[UUID] = field(default_factory=list)
+    ruled_out: int = 0
+    hidden: int = 0
+    is_timed_out: bool = False
+
+    @property
+    def decided(self) -> int:
+        return len(self.matching_ids) + self.ruled_out
 
 
 def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: int) -> Matches:
-    """Return up to `limit` messages whose payload has a value, within PAGE_TIMEOUT_SECONDS.
+    """Find the messages whose payload has a value, within PAGE_TIMEOUT_SECONDS.
 
     The term is a whole string or number at any depth, or "name=value" for a field of that name. A part of a value does
     not match, because an action on customer 7 must not reach customer 70.
@@ -74,87 +111,162 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
     name, has_name, value = term.partition("=")
     texts = [term, value] if has_name else [term]
     literals = [*map(json.dumps, texts), *filter(_LITERAL.fullmatch, texts)]
-    path = f"$.** ? ({' || '.join(f'@ == {literal}' for literal in literals)})"
-    names = _select_names("event_data", " || ".join(f"@.value == {literal}" for literal in literals))
-    is_stored = Q(Func("event_data", Value(path), function="jsonb_path_exists", output_field=BooleanField()))
-    # A placeholder stands for a payload that is stored only as bytes.
-    offset = Func(
-        Value(texts[-1].encode(), BinaryField()),
-        "envelope_raw",
-        template="position(%(expressions)s)",
-        arg_joiner=" IN ",
-        output_field=IntegerField(),
-    )
-    is_in_bytes = Q(GreaterThan(offset, 0), envelope_raw__isnull=False, event_data__has_key=PLACEHOLDER_KEY)
+    size = select_size("event_data")
+    is_only_bytes = Q(envelope_raw__isnull=False, event_data__has_key=PLACEHOLDER_KEY)
 
-    def has_value(body: MaskedBody) -> bool:
-        members = () if body.payload.is_hidden else _iter_values("", body.payload.value)
+    def has_value(payload: MaskedJSON) -> bool:
+        members = () if payload.is_hidden else _iter_values("", payload.value)
         return any(text == term or (has_name and (key, text) == (name, value)) for key, text in members)
 
-    search = _Search(texts[-1], is_stored | is_in_bytes, names, has_value)
+    search = _Search(
+        value=texts[-1],
+        size=size,
+        is_large=Q(GreaterThan(size, SMALL_BYTES)) | is_only_bytes,
+        is_candidate=_has_path("event_data", f"$.** ? ({' || '.join(f'@ == {literal}' for literal in literals)})"),
+        names=_select_names("event_data", " || ".join(f"@.value == {literal}" for literal in literals)),
+        read=read_payloads,
+        is_match=has_value,
+    )
     return _run(search, source, messages, limit, conf().page_timeout_seconds)
 
 
 def find_by_identifier(source: str, messages: QuerySet[Any], identifiers: list[str], *, limit: int) -> Matches:
-    """Return up to `limit` messages with any of the normalized identifiers, within SECTION_TIMEOUT_SECONDS."""
-    pattern = "|".join(map(_build_pattern, identifiers))
-    is_stored = Q(IRegex(Cast("metadata", TextField()), pattern))
-    names = _select_names("metadata", f'@.value like_regex {json.dumps(pattern)} flag "i"')
+    """Find the messages with any of the normalized identifiers, within SECTION_TIMEOUT_SECONDS.
 
-    def has_identifier(body: MaskedBody) -> bool:
-        return not set(identifiers).isdisjoint(find_identifiers(body.metadata))
+    In a long queue, an identifier must be the whole value of a header, or a field of a tracing header.
+    """
+    spellings = "|".join("-?".join(map(re.escape, identifier)) for identifier in identifiers)
+    pattern = f"[0-]*({spellings})"  # A hexadecimal ID may have hyphens and leading zeros.
+    trace_headers = [name for name in TRACE_FORMATS if not _are_secret([name], identifiers[0])]
+    is_whole_value = _like_regex("@.value", f"^{pattern}$")
+    is_trace_header = _like_regex("@.key", f"^({'|'.join(trace_headers)})$")
+    has_field = _like_regex("@.value", f"(^|[^0-9a-z]|%3A){pattern}([^0-9a-z]|$)")
+    condition = f"{is_whole_value} || ({is_trace_header} && {has_field})"
+    size = select_stored_size("metadata")
 
-    search = _Search(identifiers[0], is_stored, names, has_identifier)
+    def has_identifier(metadata: MaskedJSON) -> bool:
+        return not set(identifiers).isdisjoint(find_identifiers(metadata))
+
+    search = _Search(
+        value=identifiers[0],
+        size=size,
+        is_large=Q(GreaterThan(size, SMALL_BYTES)),
+        is_candidate=_has_path("metadata", _build_member_path(condition)),
+        names=_select_names("metadata", condition),
+        read=read_metadata,
+        is_match=has_identifier,
+    )
     return _run(search, source, messages, limit, conf().section_timeout_seconds)
 
 
-def _build_pattern(identifier: str) -> str:
-    """Return a PostgreSQL regular expression for an identifier as a whole word, with any hyphens and leading zeros."""
-    edge = "[^0-9a-f]" if re.fullmatch(r"[0-9a-f]{14,}", identifier) else "[^0-9a-z]"
-    return f"(^|{edge}|%[0-9a-f][0-9a-f])[0-]*{'-?'.join(map(re.escape, identifier))}({edge}|$)"
+def _like_regex(operand: str, pattern: str) -> str:
+    return f'{operand} like_regex {json.dumps(pattern)} flag "i"'
+
+
+def _build_member_path(condition: str) -> str:
+    """Return the jsonpath of the members, at any depth, that satisfy a condition on `@.key` and `@.value`."""
+    return f'$.** ? (@.type() == "object").keyvalue() ? ({condition})'
+
+
+def _has_path(column: str, path: str) -> Q:
+    return Q(Func(column, Value(path), function="jsonb_path_exists", output_field=BooleanField()))
 
 
 def _select_names(column: str, condition: str) -> Func:
-    """Select the names of the members, at any depth, that satisfy a jsonpath condition on `@.value`."""
-    path = f'$.** ? (@.type() == "object").keyvalue() ? ({condition}).key'
+    path = f"{_build_member_path(condition)}.key"
     return Func(column, Value(path), function="jsonb_path_query_array", output_field=JSONField())
 
 
-def _select_candidates(search: _Search, source: str, messages: QuerySet[Any]) -> QuerySet[Any, Any]:
-    """Select the ID of each candidate, that of its body, and its `names` as JSON text."""
-    is_candidate = search.is_candidate
-    names: Func | Subquery = search.names
+def _match_body(source: str, condition: Q) -> Q:
+    """Match the messages whose body satisfies a condition. The body of a perspective's message is its event."""
     if source == PERSPECTIVES:
-        event = StoredEvent.objects.filter(pk=OuterRef("event_id"))
-        is_candidate, names = Q(Exists(event.filter(is_candidate))), Subquery(event.values_list(names))
-    return messages.filter(is_candidate).values_list("pk", F(get_body_column(source)), Cast(names, TextField()))
+        return Q(Exists(StoredEvent.objects.filter(condition, pk=OuterRef("event_id"))))
+    return condition
+
+
+def _select_from_body(source: str, expression: Func) -> Func | Subquery:
+    if source == PERSPECTIVES:
+        return Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values_list(expression))
+    return expression
 
 
 def _run(search: _Search, source: str, messages: QuerySet[Any], limit: int, seconds: float) -> Matches:
     deadline = monotonic() + seconds
+    small = messages.filter(_match_body(source, ~search.is_large))
+    large = messages.filter(_match_body(source, search.is_large)).order_by(_select_from_body(source, search.size))
+    total = 0
     try:
         with statement_timeout(seconds):
-            rows = list(_select_candidates(search, source, messages)[:MAX_CANDIDATES])
+            total = messages.values("position").count()
+            large_messages = _list_messages(source, large, MAX_CANDIDATES)
+            large_count = large.count() if len(large_messages) == MAX_CANDIDATES else len(large_messages)
+            small_messages = _list_messages(source, small, MIN_MASKED + 1)
+            is_long = len(small_messages) > MIN_MASKED
+            is_capped = False
+            if is_long:
+                small_messages, is_capped = _choose_candidates(search, source, small, padding=small_messages)
     except DatabaseError as error:
         if not is_timeout(error):
             raise
-        return Matches([], is_timed_out=True)
+        return Matches(unexamined=total, is_timed_out=True)
 
-    masked = {names for names in {row[2] for row in rows} if _are_secret(json.loads(names or "[]"), search.value)}
-    candidates = [(pk, body_id) for pk, body_id, names in rows if names not in masked]
-    ids: list[UUID] = []
-    for start in range(0, len(candidates), BODIES_PER_QUERY):
-        batch = candidates[start : start + BODIES_PER_QUERY]
-        matching = set()
-        for body in read_bodies(source, {body_id for _pk, body_id in batch}):
+    # The number of candidates depends on masked values, so `unexamined` must never be derived from it.
+    in_small = _examine(search, source, small_messages, limit, deadline)
+    if in_small.is_timed_out or (is_capped and len(in_small.matching_ids) < limit):
+        return Matches(in_small.matching_ids, unexamined=max(total - in_small.decided, 0), is_timed_out=True)
+    in_large = _examine(search, source, large_messages, MAX_CANDIDATES, deadline)
+    unexamined = large_count - in_large.decided
+    if not is_long:
+        unexamined += in_small.hidden
+    return Matches([*in_small.matching_ids, *in_large.matching_ids], unexamined=unexamined)
+
+
+def _list_messages(source: str, messages: QuerySet[Any], limit: int) -> list[_Message]:
+    return [_Message(*row) for row in messages.values_list("pk", F(get_body_column(source)))[:limit]]
+
+
+def _choose_candidates(
+    search: _Search, source: str, messages: QuerySet[Any], *, padding: Sequence[_Message]
+) -> tuple[list[_Message], bool]:
+    """Return the messages of a long queue that are worth masking, and whether there are more than `MAX_CANDIDATES`.
+
+    PostgreSQL cannot tell whether a value is masked. So that a correct guess at a whole secret causes no more masking,
+    values under secret names are left out, and messages from `padding` fill the list up to `MIN_MASKED`.
+    """
+    names_as_text = Cast(_select_from_body(source, search.names), TextField())
+    candidates = messages.filter(_match_body(source, search.is_candidate))
+    rows = list(candidates.values_list("pk", F(get_body_column(source)), names_as_text)[:MAX_CANDIDATES])
+    distinct_names = {names for _pk, _body_id, names in rows}
+    secret_names = {names for names in distinct_names if _are_secret(json.loads(names or "[]"), search.value)}
+    chosen = [_Message(pk, body_id) for pk, body_id, names in rows if names not in secret_names]
+    for message in padding:
+        if len(chosen) < MIN_MASKED and message not in chosen:
+            chosen.append(message)
+    return chosen, len(rows) == MAX_CANDIDATES
+
+
+def _examine(search: _Search, source: str, messages: Sequence[_Message], limit: int, deadline: float) -> _Examined:
+    """Mask and test the bodies of messages in batches, until `limit` match or the `monotonic` deadline has passed."""
+    result = _Examined()
+    for start in range(0, len(messages), BODIES_PER_QUERY):
+        ids_by_body: dict[UUID, list[UUID]] = {}
+        for message in messages[start : start + BODIES_PER_QUERY]:
+            ids_by_body.setdefault(message.body_id, []).append(message.id)
+        for body_id, document in search.read(source, list(ids_by_body)):
             if monotonic() >= deadline:
-                return Matches(ids, is_timed_out=True)
-            if search.is_match(body):
-                matching.add(body.id)
-        ids += [pk for pk, body_id in batch if body_id in matching]
-        if len(ids) >= limit:
-            return Matches(ids[:limit], is_timed_out=False)
-    return Matches(ids, is_timed_out=len(rows) == MAX_CANDIDATES)
+                result.is_timed_out = True
+                return result
+            message_ids = ids_by_body.pop(body_id)
+            if search.is_match(document):
+                result.matching_ids += message_ids
+            elif document.hidden_reason:
+                result.hidden += len(message_ids)
+            else:
+                result.ruled_out += len(message_ids)
+        result.ruled_out += sum(map(len, ids_by_body.values()))  # These messages have left the queue.
+        if len(result.matching_ids) >= limit:
+            break
+    return result
 
 
 def _are_secret(names: list[str], value: str) -> bool:

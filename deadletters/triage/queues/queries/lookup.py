@@ -21,12 +21,13 @@ class Lookup(NamedTuple):
     """The matching messages of each queue that has any.
 
     Attributes:
-        is_timed_out: Not all headers were searched.
+        is_timed_out, unexamined: Not all headers were searched. See `body_search.Matches`.
         sources: The queues that have messages, whose payloads could be searched too.
     """
 
     pages: Sequence[MessagePage]
     is_timed_out: bool
+    unexamined: int
     sources: Sequence[str]
 
 
@@ -34,7 +35,7 @@ def find_messages(text: str, limit: int) -> Lookup:
     """Find up to `limit` messages of each queue by ID, event ID, stream, lane, or an identifier in their headers."""
     sources = [source for source, depth in stats.get_depths().items() if depth]
     identifiers = parse_search_term(text)
-    pages, is_timed_out = [], False
+    pages, is_timed_out, unexamined = [], False, 0
     for source in sources:
         # Pages would mask a stream or lane of this name, so a match must not confirm it.
         condition = _match_keys(source, text) if mask_text(text) == text else Q(pk__in=[])
@@ -42,8 +43,9 @@ def find_messages(text: str, limit: int) -> Lookup:
             matches = body_search.find_by_identifier(source, get_queued(source), identifiers, limit=limit + 1)
             condition |= Q(pk__in=matches.ids)
             is_timed_out |= matches.is_timed_out
+            unexamined += matches.unexamined
         pages.append(get_first_messages(source, condition, limit))
-    return Lookup([page for page in pages if page.rows], is_timed_out, sources)
+    return Lookup([page for page in pages if page.rows], is_timed_out, unexamined, sources)
 
 
 def _match_keys(source: str, text: str) -> Q:

@@ -159,11 +159,12 @@ class QueuedMessage:
 class MessagePage(CursorPage[QueuedMessage]):
     """A page of messages, with the database time at which their states were determined.
 
-    `is_timed_out` means that the search of the payloads ran out of time, so messages may be missing.
+    `is_timed_out` and `unexamined` say that a search of the payloads was incomplete. See `body_search.Matches`.
     """
 
     now: datetime
     is_timed_out: bool = False
+    unexamined: int = 0
 
 
 def get_page(source: str, filters: MessageFilter) -> MessagePage:
@@ -177,11 +178,13 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
     ordered = _filter_after_cursor(messages, filters).order_by(*(("position",) if filters.stream else ORDER))
 
     total: int | None
-    is_timed_out = is_capped = False
+    is_capped = False
+    matches = body_search.Matches()
     if filters.payload:
-        ids, is_timed_out = body_search.find_by_payload(source, ordered, filters.payload, limit=PAYLOAD_COUNT_CAP + 1)
-        ordered = ordered.filter(pk__in=ids[: filters.size + 1])
-        total, is_capped = None if filters.after else min(len(ids), PAYLOAD_COUNT_CAP), len(ids) > PAYLOAD_COUNT_CAP
+        matches = body_search.find_by_payload(source, ordered, filters.payload, limit=PAYLOAD_COUNT_CAP + 1)
+        ordered = ordered.filter(pk__in=matches.ids)
+        total = None if filters.after else min(len(matches.ids), PAYLOAD_COUNT_CAP)
+        is_capped = len(matches.ids) > PAYLOAD_COUNT_CAP
     elif filters.is_empty:
         total = stats.get_depths()[source]
     else:
@@ -198,7 +201,8 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
         truncated=truncated,
         scan_limit=SCAN_LIMIT,
         now=now,
-        is_timed_out=is_timed_out,
+        is_timed_out=matches.is_timed_out,
+        unexamined=matches.unexamined,
     )
 
 
