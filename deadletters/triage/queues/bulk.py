@@ -5,6 +5,10 @@ A message that is sent later has another position, and so is left out.
 
 Batches go from the last position to the first. When the first message of a stream is removed, the other selected ones
 have therefore gone already, even if the action is interrupted.
+
+The queue keeps moving while the user reads the confirmation. An operator's later decision stands: a message that was
+stopped is not run, and a letter that was released or recovered is left alone. Any other letter of a selected message is
+held by Dead-letter, or else a policy would send the message that the user meant to remove.
 """
 
 from collections import Counter, defaultdict
@@ -28,8 +32,9 @@ from deadletters.base import permissions
 from deadletters.base.filters import MessageFilter
 from deadletters.base.rights import get_allowed_sources
 from deadletters.common.text import make_storable
+from deadletters.lifecycle.rules import RECOVERING
 from deadletters.lifecycle.transitions import ignore_etas
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryItem, RunKind
 from deadletters.triage.letters.store import Store
 from deadletters.triage.queues import services
 from deadletters.triage.queues.pauses import get_affected_sources
@@ -50,6 +55,8 @@ BATCH_ROWS = 2_000
 BATCH_BYTES = 20_000_000
 """A batch ends with the message that takes its payloads to this size."""
 TOKEN_LIFETIME = timedelta(days=1)
+MAX_COMMIT_DELAY = timedelta(minutes=10)
+"""A letter is dated before its transaction commits, so it can be older than a selection that still saw its message."""
 _SALT = "deadletters.selection"
 
 
@@ -61,7 +68,10 @@ class Selection:
         description: The selection, masked and in English, for the audit log.
         selected_at: The database time of the selection, in ISO format.
         positions: The messages that remain, last first, by the name of their queue.
-        changed, running, gone: How many messages the action has changed, and how many it has skipped for each reason.
+        stopped_ids: The stopped messages that the confirmation of Run now has counted, and that it may therefore start.
+        changed: How many messages the action has changed.
+        held: How many had become letters, which it has held.
+        running, stopped, gone: How many it has skipped for each reason.
         busy_streams: The streams of the current queue that a worker had claimed. Their earlier messages stay too.
     """
 
@@ -71,14 +81,17 @@ class Selection:
     selected_at: str
     total: int
     positions: dict[str, list[int]]
+    stopped_ids: list[str] = field(default_factory=list)
     changed: int = 0
+    held: int = 0
     running: int = 0
+    stopped: int = 0
     gone: int = 0
     busy_streams: list[str] = field(default_factory=list)
 
     @property
     def done(self) -> int:
-        return self.changed + self.running + self.gone
+        return self.changed + self.held + self.running + self.stopped + self.gone
 
     def sign(self) -> str:
         """Return a token. It grants nothing, because `apply` checks the permission."""
@@ -110,6 +123,7 @@ class Preview:
         left_out: The number of matching messages that the user's permission does not cover.
         unexamined: The number of messages that are left out because their payloads could not be searched.
         paused, stopped: The numbers of selected messages that a pause covers, and that an operator has stopped.
+        delayed: The number that their sender or handler has scheduled for later.
     """
 
     selection: Selection
@@ -121,6 +135,7 @@ class Preview:
     unexamined: int
     paused: int
     stopped: int
+    delayed: int
 
 
 def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID], user: Any) -> Preview:
@@ -133,7 +148,9 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     authorize_ignoring_limits(user, PERMISSIONS[action])
     now = controls.database_now()
     messages, unexamined = _select(source, scope, now)
-    matching = list(select_facts(source, messages, "scheduled_for").order_by("-position")[: MAX_MESSAGES + 1])
+    matching = list(
+        select_facts(source, messages, "scheduled_for", "failing_since").order_by("-position")[: MAX_MESSAGES + 1]
+    )
     allowed = get_allowed_sources(user, PERMISSIONS[action])
     lanes = {row.lane for row in matching}
     covered = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
@@ -146,6 +163,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         positions[get_queue(source, row).name].append(row.position)
     with translation.override(None):
         description = _describe(scope)
+    stopped_ids = [str(row.pk) for row in rows if row.scheduled_for >= STOPPED_UNTIL]
     selection = Selection(
         source=source,
         action=action,
@@ -153,6 +171,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         selected_at=now.isoformat(),
         total=len(rows),
         positions=dict(positions),
+        stopped_ids=stopped_ids if action == RUN_NOW else [],
     )
     unpaused = pauses.exclude_paused(source, covered, now)
     return Preview(
@@ -164,7 +183,8 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         left_out=len(matching[:MAX_MESSAGES]) - len(rows),
         unexamined=unexamined,
         paused=sum(row.lane not in unpaused for row in rows),
-        stopped=sum(row.scheduled_for >= STOPPED_UNTIL for row in rows),
+        stopped=len(stopped_ids),
+        delayed=sum(now < row.scheduled_for < STOPPED_UNTIL and row.failing_since is None for row in rows),
     )
 
 
@@ -201,35 +221,85 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
     reason = services.clean_required_reason(reason) if action == DEAD_LETTER else services.clean_reason(reason)
     if not selection.positions:
         return selection
-    queue, positions = next(iter(selection.positions.items()))
-    rows, size = _load_batch(Queue.named(queue), positions[:BATCH_ROWS], datetime.fromisoformat(selection.selected_at))
+    queue_name, positions = next(iter(selection.positions.items()))
+    queue, selected_at = Queue.named(queue_name), datetime.fromisoformat(selection.selected_at)
+    rows, size = _load_batch(queue, positions[:BATCH_ROWS], selected_at)
     actor = _authorize(user, action, source, {row.lane for row in rows})
     if not selection.done:
         request = {"action": action, "source": source, "messages": selection.total, "scope": selection.description}
         log.record(actor=actor, action="bulk_messages", after=request, reason=reason)
 
-    busy_streams = set(selection.busy_streams)
+    if action == DEAD_LETTER:
+        counted = _dead_letter(selection, queue, rows, set(positions[:size]), user=user, actor=actor, reason=reason)
+    else:
+        counted = _run_now(selection, rows, actor, reason)
+
+    remaining = {**selection.positions, queue_name: positions[size:]}
+    return replace(
+        counted,
+        positions={name: each for name, each in remaining.items() if each},
+        gone=selection.gone + size - (counted.done - selection.done),
+        busy_streams=counted.busy_streams if remaining[queue_name] else [],
+    )
+
+
+def _lock_messages(selection: Selection, rows: Sequence[Row]) -> tuple[set[UUID], list[Row]]:
+    """Lock the messages that no worker has claimed. Return their IDs, and the other rows that are still queued."""
+    source, busy_streams = selection.source, set(selection.busy_streams)
     Store().lock([row.dead_letter_id for row in rows if row.dead_letter_id])
     locked = controls.lock_unclaimed(source, [row.pk for row in rows if str(row.stream_id) not in busy_streams])
-    running = list(
-        get_queued(source)
-        .filter(pk__in=[row.pk for row in rows if row.pk not in locked])
-        .values_list("stream_id", flat=True)
-    )
-    if action == DEAD_LETTER:
-        services.move_locked(source, locked, actor, reason)
-        busy_streams.update(str(stream_id) for stream_id in running if stream_id)
-    else:
-        _run_now(source, [row for row in rows if row.pk in locked], actor, reason)
+    others = get_queued(source).filter(pk__in=[row.pk for row in rows if row.pk not in locked])
+    return locked, list(select_facts(source, others))
 
-    remaining = {**selection.positions, queue: positions[size:]}
+
+def _dead_letter(
+    selection: Selection,
+    queue: Queue,
+    rows: Sequence[Row],
+    positions: set[int],
+    *,
+    user: Any,
+    actor: Actor,
+    reason: str,
+) -> Selection:
+    """Dead-letter a batch, and return the selection with its new counts. `rows` are still queued at the `positions`."""
+    selected_at = datetime.fromisoformat(selection.selected_at)
+    # Letters are locked before streams. Only a message that fails during this batch needs the second lookup.
+    letter_ids = _lock_new_letters(queue, positions - {row.position for row in rows}, selected_at)
+    locked, running = _lock_messages(selection, rows)
+    still_queued = locked.union(row.pk for row in running)
+    letter_ids += _lock_new_letters(queue, [row.position for row in rows if row.pk not in still_queued], selected_at)
+    if letter_ids:
+        authorize(user, PERMISSIONS[DEAD_LETTER], sources=[queue.source])
+
+    services.move_locked(queue.source, locked, actor, reason)
+    held = services.hold_letters(letter_ids, actor, reason)
+    busy_streams = {str(row.stream_id) for row in running if row.stream_id}
     return replace(
         selection,
-        positions={name: each for name, each in remaining.items() if each},
         changed=selection.changed + len(locked),
+        held=selection.held + held,
         running=selection.running + len(running),
-        gone=selection.gone + size - len(locked) - len(running),
-        busy_streams=sorted(busy_streams) if remaining[queue] else [],
+        busy_streams=sorted(busy_streams.union(selection.busy_streams)),
+    )
+
+
+def _run_now(selection: Selection, rows: Sequence[Row], actor: Actor, reason: str) -> Selection:
+    """Make a batch due, and return the selection with its new counts."""
+    source = selection.source
+    locked, running = _lock_messages(selection, rows)
+    stopped = _find_new_stops(selection, locked)
+    due = [row for row in rows if row.pk in locked and row.pk not in stopped]
+    controls.run_many_now(source, [row.pk for row in due])
+    ignore_etas([row.dead_letter_id for row in due if row.dead_letter_id])
+    entries = [{**services.describe_message(source, row), "after": {"source": source}} for row in due]
+    log.record_many(entries, actor=actor, action="run_now", reason=reason)
+    wakeups.wake(source)
+    return replace(
+        selection,
+        changed=selection.changed + len(due),
+        running=selection.running + len(running),
+        stopped=selection.stopped + len(stopped),
     )
 
 
@@ -241,8 +311,8 @@ def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -
     if queue.perspective:
         messages = messages.filter(perspective_name=queue.perspective)
     # A recovery returns to the position of its letter's message.
-    recovered = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), last_recovery_at__gt=selected_at)
-    messages = messages.filter(Q(dead_letter_id=None) | ~Exists(recovered))
+    decided = DeadLetter.objects.filter(_is_decided_since(selected_at), pk=OuterRef("dead_letter_id"))
+    messages = messages.filter(Q(dead_letter_id=None) | ~Exists(decided))
     rows = list(
         select_facts(queue.source, messages, "envelope_bytes", "attempts", "scheduled_for").order_by("-position")
     )
@@ -254,15 +324,38 @@ def _load_batch(queue: Queue, positions: Sequence[int], selected_at: datetime) -
     return rows, len(positions)
 
 
+def _is_decided_since(selected_at: datetime) -> Q:
+    """Match the letters that an operator has released, reopened or sent again since the selection."""
+    automatic_items = RecoveryItem.objects.filter(pk=OuterRef("current_item_id")).exclude(run__kind=RunKind.MANUAL)
+    is_sent_by_operator = Q(~Exists(automatic_items), recovery_status=RECOVERING, last_recovery_at__gt=selected_at)
+    return is_sent_by_operator | Q(decided_at__gt=selected_at)
+
+
+def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: datetime) -> list[UUID]:
+    """Lock the letters of the messages that were at some positions. Return those that no operator wants sent."""
+    if not positions:
+        return []
+    letters = DeadLetter.objects.filter(
+        source_table=queue.source,
+        perspective_name=queue.perspective,
+        dead_lettered_at__gte=selected_at - MAX_COMMIT_DELAY,
+        source_row__position__in=list(positions),
+    )
+    letter_ids = list(letters.locked().values_list("pk", flat=True))
+    is_wanted = _is_decided_since(selected_at) | Q(operator_disposition=Disposition.RETRY_NOW)
+    return list(DeadLetter.objects.filter(pk__in=letter_ids).exclude(is_wanted).values_list("pk", flat=True))
+
+
+def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]:
+    """Return the locked messages that have been stopped since the selection, even if they were also stopped before."""
+    messages = get_queued(selection.source).filter(pk__in=locked, scheduled_for__gte=STOPPED_UNTIL)
+    stopped = set(messages.values_list("pk", flat=True))
+    confirmed = stopped.intersection(map(UUID, selection.stopped_ids))
+    repeats = OperatorAction.objects.filter(action="stop", message_id__in=confirmed, at__gt=selection.selected_at)
+    return (stopped - confirmed).union(filter(None, repeats.values_list("message_id", flat=True)))
+
+
 def _authorize(user: Any, action: str, source: str, lanes: Collection[str | None]) -> Actor:
     for lane in lanes:
         authorize(user, PERMISSIONS[action], sources=get_affected_sources(source, lane or None))
     return authorize_ignoring_limits(user, PERMISSIONS[action])
-
-
-def _run_now(source: str, rows: Sequence[Row], actor: Actor, reason: str) -> None:
-    controls.run_many_now(source, [row.pk for row in rows])
-    ignore_etas([row.dead_letter_id for row in rows if row.dead_letter_id])
-    entries = [{**services.describe_message(source, row), "after": {"source": source}} for row in rows]
-    log.record_many(entries, actor=actor, action="run_now", reason=reason)
-    wakeups.wake(source)

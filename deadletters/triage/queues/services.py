@@ -124,7 +124,7 @@ def move_locked(source: str, message_ids: Collection[UUID], actor: Actor, reason
     letter_ids = move_manually(source, moves, error=reason, is_held=True)
     if unconfirmed:
         Store().settle(unconfirmed)
-    _hold_earlier_letters(letter_ids.values(), actor, reason)
+    hold_letters(letter_ids.values(), actor, reason)  # A new letter is held from the start, but a reopened one is not.
     entries = [
         {**describe_message(source, row), "dead_letter_id": letter_ids[row.pk], "after": {"source": source}}
         for row in rows
@@ -150,14 +150,18 @@ def _was_claimed(source: str, row: Row) -> bool:
     return bool(_has_started(row) or row.suspect or row.lease_token or (row.stream_id and leased.exists()))
 
 
-def _hold_earlier_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> None:
-    """Hold the letters that the move has reopened. A new letter is held from the start."""
+def hold_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> int:
+    """Hold those of the letters that are unfinished and have no hold of their own, and return their number.
+
+    The caller checks the permission and locks the letters.
+    """
     hold = ACTIONS["hold"]
     # As an annotation, the disposition cannot lead the planner away from the primary key.
     letters = DeadLetter.objects.filter(pk__in=letter_ids).alias(disposition=F("operator_disposition") + 0)
     letters = letters.filter(~Q(disposition=Disposition.HOLD_INDEFINITELY) | Q(held_by_group__isnull=False))
     if unheld := [letter for letter in letters.only(*TRIAGE_COLUMNS) if not hold.get_obstacle(letter)]:
         save_values(unheld, hold.get_values(), actor, reason)
+    return len(unheld)
 
 
 @transaction.atomic

@@ -73,7 +73,7 @@ def apply(request: HttpRequest) -> HttpResponse:
         context = _get_context(selection) | {"token": selection.sign(), "reason": reason}
         template = "_bulk_progress.html" if wants_fragment(request) else "bulk_progress.html"
         return render(request, f"deadletters/queues/{template}", context)
-    level = messages.WARNING if selection.running else messages.SUCCESS
+    level = messages.WARNING if selection.running or selection.stopped else messages.SUCCESS
     messages.add_message(request, level, _describe_result(selection))
     url = _get_result_url(selection)
     return HttpResponseClientRedirect(url) if wants_fragment(request) else redirect(url)
@@ -101,6 +101,16 @@ def _describe_result(selection: bulk.Selection) -> str:
     else:
         summary = ngettext("%(count)s message is due now.", "%(count)s messages are due now.", changed)
     sentences = [summary % {"count": f"{changed:,}"}]
+    if selection.held:
+        held = ngettext(
+            "Held %(count)s that had already become a letter.",
+            "Held %(count)s that had already become letters.",
+            selection.held,
+        )
+        sentences.append(held % {"count": f"{selection.held:,}"})
+    if selection.stopped:
+        stopped = _("Skipped %(count)s that an operator had stopped in the meantime.")
+        sentences.append(stopped % {"count": f"{selection.stopped:,}"})
     if running:
         sentences.append(_("Skipped %(count)s that a worker had claimed.") % {"count": f"{running:,}"})
     if gone:
@@ -111,6 +121,7 @@ def _describe_result(selection: bulk.Selection) -> str:
 def _get_result_url(selection: bulk.Selection) -> str:
     """Return the list of the new letters, from which a mistake can be recovered, or else the queue."""
     source = SHORT_NAMES[selection.source]
-    if selection.action != bulk.DEAD_LETTER or not selection.changed:
+    if selection.action != bulk.DEAD_LETTER or not (selection.changed or selection.held):
         return reverse("deadletters:message_list", args=[source])
-    return get_list_url(LetterFilter(status="held", cause="operator", source=source, since=selection.selected_at))
+    cause = "" if selection.held else "operator"  # A message that failed by itself keeps its own cause.
+    return get_list_url(LetterFilter(status="held", cause=cause, source=source, since=selection.selected_at))
