@@ -43,7 +43,7 @@ def sign_in_with_provider(page):
 def test_oidc_request_has_a_pkce_challenge(client, db):
     response = client.post("/accounts/oidc/sso/login/")
 
-    assert "code_challenge_method=S256" in response.url
+    assert "code_challenge_method=S256" in response.text
 
 
 @pytest.mark.usefixtures("provider")
