@@ -408,14 +408,15 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_sent_likeness",
                 condition=Q(last_recovery_at__isnull=False, origin__has_key="likeness"),
             ),
-            # For the first letter of a stream that has not been sent. Automation sends no later one.
+            # For the first letter of a stream that has not been sent. See deadletters_get_earlier_letter.
             models.Index(
                 F("stream_id"),
                 models.Func(template=QUEUE_POSITION_SQL, output_field=models.JSONField()),
                 F("first_dead_lettered_at"),
                 F("dead_letter_id"),
                 name="wh_dead_letters_stream_order",
-                condition=Q(stream_id__isnull=False, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD]),
+                condition=Q(stream_id__isnull=False, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
+                & ~Q(cause="operator"),
             ),
             # For the overview's count of letters that were given up recently.
             models.Index(

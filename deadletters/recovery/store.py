@@ -35,7 +35,7 @@ IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
         output_field=BooleanField(),
     )
 )
-"""Matches the items whose letter has no earlier one in its stream that is open or held."""
+"""Matches the items whose letter does not have to wait for an earlier letter of its stream."""
 
 _MARK_CANARIES_SQL = f"""
 WITH waiting AS (

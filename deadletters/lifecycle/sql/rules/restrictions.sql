@@ -77,6 +77,10 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Returns the first letter of a letter's stream that is open or held, if that is an earlier one; else NULL.
+--
+-- A message that an operator has removed from its queue counts only while it blocks the stream. Otherwise the stream
+-- has continued without it, and nobody may ever mean to recover it. The two kinds are looked up separately, so that
+-- neither lookup has to skip any number of removed messages.
 CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS uuid
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
@@ -84,10 +88,20 @@ BEGIN
         SELECT first.dead_letter_id
           FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
          CROSS JOIN LATERAL (
-               SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
-                WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
-                  AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-                  AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
+               (SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
+                 WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
+                   AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+                   AND (cause <> 'operator' OR cause IS NULL)  -- Matches the index.
+                   AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
+                 ORDER BY 1, 2, 3 LIMIT 1)
+               UNION ALL
+               (SELECT blocker.* FROM queues_stream_blocks b
+                 CROSS JOIN LATERAL (
+                       SELECT {{queue_position}}, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
+                        WHERE dead_letter_id = b.dead_letter_id  -- "+ 0" keeps the planner from using an index of the status.
+                          AND recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) LIMIT 1) blocker
+                 WHERE b.queue = concat_ws(':', l.source_table, l.perspective_name) AND b.stream_id = l.stream_id
+                 ORDER BY b.position LIMIT 1)
                 ORDER BY 1, 2, 3 LIMIT 1) first
          WHERE (first.position, first.first_dead_lettered_at, first.dead_letter_id)
                < (l.position, l.first_dead_lettered_at, l.dead_letter_id));

@@ -3,25 +3,26 @@
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db.models import F, OuterRef, QuerySet, Subquery
 
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.queries.released import ReleasedMessages, find_released_messages
-from deadletters.triage.queues.queries.messages import get_handler
+from deadletters.triage.queues.queries.messages import get_handler, get_messages
 from deadletters.triage.queues.queries.pauses import LANE_FIELDS
 from queues.conf import conf
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.hooks import get_hook_type
 from queues.core.registry import AfterDeath, registry
-from queues.core.sources import OUTBOX, PERSPECTIVES, Queue
+from queues.core.sources import ALL_STREAMS, OUTBOX, PERSPECTIVES, Queue
 from queues.db import Row, fetch_all, uuid_array
-from queues.models import DeadLetterSubscription, Source, StoredEvent
+from queues.models import DeadLetterSubscription, Source, StoredEvent, StreamBlock
 from queues.sql import WORK_TABLES, render_sql
 
 MAX_LISTED = 10
+MAX_NAMED_STREAMS = 100
 
 # Messages that another letter already blocks are left out, because the action changes nothing for them.
 _LATER_SQL = f"""
@@ -60,6 +61,14 @@ class Tally:
         return max(len(self.counts) - MAX_LISTED, 0)
 
 
+class BlockedStream(NamedTuple):
+    """A stream that an action blocks. `stream_name` is "" if it is unknown, and `perspective` in the other queues."""
+
+    stream_id: UUID | None
+    stream_name: str
+    perspective: str
+
+
 @dataclass(frozen=True, kw_only=True)
 class Effects:
     """The effects of an action beyond the selected messages.
@@ -69,12 +78,20 @@ class Effects:
         released: The other messages that wait behind the selected ones, and will then run.
         blocked: Those that will wait for one of the new letters.
         unblocked: Those that wait for a letter whose recovery is selected to run.
+        blocked_stream_count: The streams that the letters will block, whether or not a message waits in them yet.
+        blocked_streams: The first `MAX_NAMED_STREAMS` of those.
     """
 
     hooks: Tally
     released: Tally
     blocked: Tally
     unblocked: ReleasedMessages | None
+    blocked_stream_count: int
+    blocked_streams: Sequence[BlockedStream]
+
+    @property
+    def omitted_streams(self) -> int:
+        return self.blocked_stream_count - len(self.blocked_streams)
 
 
 def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
@@ -108,14 +125,12 @@ def blocks_stream(source: str, row: Row) -> bool | None:
 
 def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> Effects:
     """Return the effects of running rows from `select_facts` or, with `makes_letters`, of dead-lettering them."""
+    in_streams = sorted((row for row in rows if row.stream_id), key=lambda row: row.position)
     starts: dict[tuple[str, UUID], int] = {}
-    blocks: dict[tuple[str, UUID], int] = {}
-    for row in sorted((row for row in rows if row.stream_id), key=lambda row: row.position):
-        stream = get_queue(source, row).name, row.stream_id
-        starts.setdefault(stream, row.position)
-        # A recovered message does not block its stream again. See `deadletters_block_streams`.
-        if makes_letters and not row.dead_letter_id and blocks_stream(source, row):
-            blocks.setdefault(stream, row.position)
+    for row in in_streams:
+        starts.setdefault((get_queue(source, row).name, row.stream_id), row.position)
+    blockers = _find_blockers(source, in_streams) if makes_letters else {}
+    blocks = {stream: row.position for stream, row in blockers.items()}
     later = []
     if starts:
         streams = [[queue for queue, _id in starts], uuid_array(stream_id for _queue, stream_id in starts)]
@@ -128,7 +143,40 @@ def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> E
         hooks=_count_hooks(source, rows) if makes_letters else Tally(),
         released=_add_up([each for each in later if not each.is_blocked]),
         blocked=_add_up([each for each in later if each.is_blocked]),
+        blocked_stream_count=len(blockers),
+        blocked_streams=_name_streams(source, list(blockers.values())[:MAX_NAMED_STREAMS]),
     )
+
+
+def _find_blockers(source: str, rows: Sequence[Row]) -> dict[tuple[str, UUID], Row]:
+    """Return the first of the rows whose letter will block each stream, by the queue's name and the stream's ID.
+
+    This predicts the result of `deadletters_lock_streams` and `deadletters_block_streams`.
+    """
+    queues = {get_queue(source, row).name for row in rows}
+    blocks = list(StreamBlock.objects.filter(queue__in=queues, stream_id__in={row.stream_id for row in rows}))
+    blocked_streams = {(block.queue, block.stream_id) for block in blocks}
+    blocking_letters = {block.dead_letter_id for block in blocks}
+    blockers: dict[tuple[str, UUID], Row] = {}
+    for row in rows:
+        stream = get_queue(source, row).name, row.stream_id
+        will_block = blocks_stream(source, row)
+        if row.dead_letter_id:  # A recovery adds no block, but its letter keeps the one that it has.
+            will_block = row.dead_letter_id in blocking_letters
+        elif will_block is None:
+            will_block = stream in blocked_streams
+        if will_block:
+            blockers.setdefault(stream, row)
+    return blockers
+
+
+def _name_streams(source: str, rows: Sequence[Row]) -> list[BlockedStream]:
+    streams = []
+    for message in get_messages(source, [row.pk for row in rows]):
+        # A sequential perspective has one stream for all events, so the event's own stream would understate the block.
+        name = "" if message.stream_id == ALL_STREAMS else message.stream_name
+        streams.append(BlockedStream(message.stream_id, name, message.name if source == PERSPECTIVES else ""))
+    return streams
 
 
 def _add_up(rows: Sequence[Row]) -> Tally:
