@@ -14,12 +14,12 @@ class DeadLettersConfig(AppConfig):
 
     def ready(self) -> None:
         from deadletters import bootstrap, checks, fixtures, tasks  # noqa: F401 - registers checks and tasks
-        from deadletters.alerts.channels import DESTINATION_PREFIX, AlertTransport
+        from deadletters.alerts.channels import AlertTransport
         from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.lifecycle import pauses, sql
         from deadletters.recovery import disabling, pausing
-        from queues.core.dead_letters import CONNECTOR_PREFIX
+        from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
         from queues.setup import definitions, migrating
         from queues.transports.routes import RESERVED_PREFIXES
 
@@ -32,7 +32,7 @@ class DeadLettersConfig(AppConfig):
         pauses.recoveries_returned.connect(pausing.take_back_returned)
         connect_by_default(_open_celery_connector)
         fixtures.connect_receivers()
-        RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})
+        RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), ALERT_PREFIX: AlertTransport()})
 
 
 def _open_celery_connector(app: Celery) -> Any:

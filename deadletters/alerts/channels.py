@@ -16,10 +16,10 @@ from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE, AlertRule
 from queues import publish
+from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.exceptions import Unpublishable
 from queues.transports.base import OutgoingMessage
 
-DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
 MAX_ATTEMPTS = 400
 """About a day with the default backoff. The notification then becomes a dead letter, and the next one is tried."""
@@ -133,7 +133,7 @@ def enqueue(channel: str, notification: Notification) -> None:
 
     Each channel is a stream. That keeps its notifications in order, and a channel that hangs occupies only one thread.
     """
-    name = DESTINATION_PREFIX + channel
+    name = ALERT_PREFIX + channel
     publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=name, stream=name, max_attempts=MAX_ATTEMPTS)
 
 
@@ -181,7 +181,7 @@ class AlertTransport:
     atomic: ClassVar[bool] = False
 
     def publish(self, message: OutgoingMessage) -> None:
-        channel = (message.destination or "").removeprefix(DESTINATION_PREFIX)
+        channel = (message.destination or "").removeprefix(ALERT_PREFIX)
         notification = Notification(**json.loads(message.event_data))
         try:
             send(channel, notification)

@@ -4,11 +4,11 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.alerts.channels import DESTINATION_PREFIX
 from deadletters.conf import conf
 from deadletters.lifecycle.rules import HELD, OPEN, RECOVERING
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX
+from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.messages import stream_uuid
 from queues.db import fetch_all
 
@@ -45,6 +45,6 @@ class ChannelFailure(NamedTuple):
 def list_failing_channels() -> list[ChannelFailure]:
     """Return the channels for which a notification is being retried, or has failed since they last accepted one."""
     channels = sorted(conf().alert_channels)
-    stream_ids = [stream_uuid(DESTINATION_PREFIX + channel) for channel in channels]
-    params = {"stream_ids": stream_ids, "channels": channels, "prefix": DESTINATION_PREFIX, "type": ALERT_MESSAGE_TYPE}
+    stream_ids = [stream_uuid(ALERT_PREFIX + channel) for channel in channels]
+    params = {"stream_ids": stream_ids, "channels": channels, "prefix": ALERT_PREFIX, "type": ALERT_MESSAGE_TYPE}
     return [ChannelFailure(**row._asdict()) for row in fetch_all(_FAILURES_SQL, params)] if channels else []

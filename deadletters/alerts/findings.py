@@ -14,13 +14,14 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
 RETRYING = "Retrying automatically"
+PAUSED = "Waiting until recovery is resumed"
 BLOCKED = "Waiting for an earlier letter"
 SET_ASIDE = "Set aside"
 MOVING = "Moving again"
 RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
 """Only for work that is finished."""
-WITHOUT_PERSON = (RETRYING, BLOCKED, SET_ASIDE, MOVING, RESOLVED, NO_ACTION)
+WITHOUT_PERSON = (RETRYING, PAUSED, BLOCKED, SET_ASIDE, MOVING, RESOLVED, NO_ACTION)
 """The actions that ask nothing of the reader. A summary takes the first that any of its findings has."""
 MAX_SEPARATE = 5
 """If one check of a rule has more findings of one topic, it sends a summary instead."""
@@ -40,7 +41,7 @@ class Finding:
         topic: A summary counts the findings with this noun phrase.
         counts: Numbers of letters by what has become of them, which a summary adds up.
         retry_at: With RETRYING, when a retry is due, if that is known.
-        calls_at: With RETRYING, when the rule asks for action if the work is unfinished.
+        calls_at: With RETRYING or PAUSED, when the rule asks for action if the work is unfinished.
         is_success: Everything has been recovered. For a pager, this resolves `key`.
     """
 
@@ -96,7 +97,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     if finding.waits:
         title, reasons = _describe_waits(finding.waits)
         lines[:0] = [finding.summary, *reasons]
-    elif finding.action == RETRYING:
+    elif finding.action in (RETRYING, PAUSED):
         lines.insert(0, _describe_retry(finding))
     text = excerpt(mask_text("\n".join(filter(None, lines))), MAX_TEXT_LENGTH)
     footer = f"Rule: {rule.name}"

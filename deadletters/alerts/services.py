@@ -15,9 +15,11 @@ from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.findings import NO_ACTION, RESOLVED, Finding, build_notification, summarize
 from deadletters.alerts.incidents.announcements import check_incidents
 from deadletters.alerts.stalls.announcements import check_stalls, finish_stalls, list_paged_lanes
+from deadletters.base.rights import AllowedSources, describe_sources
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception
+from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.logs import get_logger
 from queues.store.controls import database_now
@@ -79,9 +81,26 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
         findings = _check_condition(rule, now, is_pager=is_pager)
     if not is_pager:  # A summary has no key by which to resolve it.
         findings = list(summarize(findings, path=add_source(reverse("deadletters:overview"), rule)))
+    if not findings:
+        return 0
+    paused = get_paused_sources()
     for finding in findings:
-        send(rule.channel, build_notification(rule, finding))
+        send(rule.channel, build_notification(rule, _mention_pause(rule, finding, paused)))
     return len(findings)
+
+
+def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) -> Finding:
+    """Add a sentence if recovery is paused for one of the finding's sources. A finding that names none concerns all."""
+    if paused.names is None:
+        description = "all sources"
+    else:
+        sources = [rule.source] if rule.source else finding.sources
+        names = paused.names.intersection(sources or paused.names)
+        if not names:
+            return finding
+        description = describe_sources(names)
+    # The sentence comes first, because a long text is cut short.
+    return replace(finding, detail=f"Recovery is paused for {description}.\n{finding.detail}".strip())
 
 
 def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:

@@ -12,7 +12,7 @@ class DecisionKind(models.TextChoices):
 
     AUTOMATIC = "automatic", _("Being recovered")  # Also in a recovery that a person has started.
     NEEDS_PERSON = "needs_person", _("Needs a person")
-    SET_ASIDE = "set_aside", _("Set aside")  # By a person's own hold, mute or pause.
+    SET_ASIDE = "set_aside", _("Set aside")  # By a person's own hold, mute or pause of a run.
     CLOSED = "closed", _("Closed")
 
 
@@ -52,10 +52,11 @@ class Decision(StrEnum):
     )
     IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
+    # This is not set aside, because alerts ignore such letters, and a forgotten pause would then hide outages.
+    RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("It waits until a person resumes recovery.")
 
     # Open, and set aside.
     RUN_PAUSED = "run_paused", _SET_ASIDE, _("The run is paused until a person resumes or stops it.")
-    RECOVERY_PAUSED = "recovery_paused", _SET_ASIDE, _("It waits until a person resumes recovery.")
 
     # Open, and left to a person.
     MANUAL = ("manual", _PERSON, _("No policy recovers this failure, so fix the cause and recover, or give up."))

@@ -9,6 +9,9 @@ from deadletters.common.failures.failure import Failure
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 
+ALERT_PREFIX = "alert:"
+"""Outbox destinations with this prefix are reserved for notifications, which a pause of the whole outbox leaves out."""
+
 CONNECTOR_PREFIX = "connector:"
 """Outbox destinations with this prefix are reserved for redelivering letters that came from other systems."""
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from django.db.migrations import RunSQL
 
+from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.outcomes import FailureReason
 from queues.core.sources import ALL_STREAMS, CATCHING_UP
 
@@ -24,6 +25,7 @@ FILES = [
     "streams.sql",
     "stream_blocks.sql",
     "stream_lanes.sql",
+    "pauses.sql",
     "claim.sql",
     "failure_details.sql",
     "outcomes.sql",
@@ -96,6 +98,7 @@ def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
 
 CONSTANTS = {
     **name_constants(FailureReason),
+    "alert_prefix": f"'{ALERT_PREFIX}'",
     "all_streams": f"'{ALL_STREAMS}'::uuid",
     "catching_up": str(CATCHING_UP),
     # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.

@@ -132,10 +132,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
 BEGIN
-    IF EXISTS (
-        SELECT FROM queues_pauses p
-         WHERE p.source = '{{work}}' AND (p.kind = 'source' OR p.value = p_lane) AND (p.until IS NULL OR p.until > v_now)
-    ) THEN
+    IF EXISTS (SELECT FROM queues_list_pauses('{{work}}', p_lane, v_now)) THEN
         RETURN 0;
     END IF;
     IF '{{work}}' = 'wh_perspective_events' THEN

@@ -9,10 +9,7 @@ DECLARE
     v_now timestamptz := clock_timestamp();
     v_lanes text[] := ARRAY(
         SELECT l.name FROM queues_list_lanes_{{work}}(p_queue, '', 100000) AS l(name)
-         WHERE NOT EXISTS (
-               SELECT FROM queues_pauses p
-                WHERE p.source = '{{work}}' AND (p.kind = 'source' OR p.value = l.name)
-                  AND (p.until IS NULL OR p.until > v_now))
+         WHERE NOT EXISTS (SELECT FROM queues_list_pauses('{{work}}', l.name, v_now))
            AND NOT EXISTS (
                SELECT FROM queues_circuits c
                 WHERE '{{work}}' = 'wh_outbox' AND c.name = l.name AND c.state <> 'closed' AND c.retry_at > v_now));

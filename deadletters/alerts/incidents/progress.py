@@ -20,13 +20,10 @@ SAMPLE_SIZE = 20
 
 _KINDS_SQL = f"""
 SELECT k.*, f.group_id,
-       -- The latest pause of recovery is not part of the outage. Earlier ones are not stored.
-       k.first_failed_at + (SELECT greatest(max(p.until - greatest(p.paused_at, k.first_failed_at)), interval '0')
-                              FROM queues_pauses p WHERE p.source = 'recovery' AND p.value IN ('', k.source)) AS since,
        deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[k.source], %(now)s) AS is_muted
   FROM (SELECT l.fingerprint, l.version, l.source, l.task, l.status, l.is_duplicate, l.lane, l.is_held,
                -- A person who releases a letter gives automation its time again.
-               min(greatest(n.first_failed_at, l.decided_at)) AS first_failed_at, array_agg(DISTINCT l.build) AS builds,
+               min(greatest(n.first_failed_at, l.decided_at)) AS since, array_agg(DISTINCT l.build) AS builds,
                count(*) AS letters, max(n.id) AS last_id,
                array_agg(n.id) FILTER (WHERE l.status IS NULL OR l.status <> ALL (%(unfinished)s)) AS finished_rows,
                (array_agg(n.dead_letter_id ORDER BY n.id DESC))[:{SAMPLE_SIZE}]

@@ -9,6 +9,7 @@ from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error, nam
 from deadletters.alerts.findings import (
     BLOCKED,
     NO_ACTION,
+    PAUSED,
     RESOLVED,
     RETRYING,
     SET_ASIDE,
@@ -28,7 +29,7 @@ from queues.masking.text import mask_text
 
 MAX_TASKS = 100
 """The tasks of one incident that a notification explains. Its text has no room for more."""
-OVERDUE = "The work is unfinished after {minutes:,} min, so check why it fails. Automatic recovery continues."
+OVERDUE = "The work is unfinished after {minutes:,} min, so check why it fails."
 
 
 class News(NamedTuple):
@@ -56,8 +57,9 @@ def describe_news(incident: Incident, group: FailureGroup | None, progress: Prog
     if not waits or incident.overdue_tasks:
         lines[:0] = dict.fromkeys(_explain(progress.automatic_waits or progress.other_waits, limit=MAX_NAMES).values())
     sentences = _explain(waits, limit=MAX_TASKS)
-    for task in sentences.keys() & set(map(mask_text, incident.overdue_tasks)):
-        sentences[task] = OVERDUE.format(minutes=incident.rule.outage_minutes)
+    for task in incident.overdue_tasks:
+        if mask_text(task) in sentences:
+            sentences[mask_text(task)] = _describe_overdue(incident, calls[task])
     failing_since = min(progress.failing_since.values(), default=None)
     finished = progress.counts[RECOVERED] + progress.counts[DUPLICATE]
     return Finding(
@@ -86,10 +88,19 @@ def _get_key(incident: Incident) -> str:
     return f"incident-{incident.pk}"
 
 
+def _describe_overdue(incident: Incident, wait: Wait) -> str:
+    sentence = OVERDUE.format(minutes=incident.rule.outage_minutes)
+    if wait.decision.decision is Decision.RECOVERY_PAUSED:
+        return f"{sentence} Recovery is paused."
+    return f"{sentence} Automatic recovery continues."
+
+
 def _get_action(progress: Progress) -> str:
     decisions = {wait.decision.decision for wait in progress.automatic_waits.values()}
     if decisions == {Decision.STREAM_BLOCKED} and not progress.retry_at:
         return BLOCKED
+    if decisions == {Decision.RECOVERY_PAUSED}:
+        return PAUSED
     if progress.is_automatic:
         return RETRYING
     return SET_ASIDE if progress.other_waits else NO_ACTION

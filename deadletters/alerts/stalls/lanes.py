@@ -11,7 +11,6 @@ from uuid import UUID
 from django.core.exceptions import ObjectDoesNotExist
 from django.db.models import Max, OuterRef, Q, QuerySet, Subquery
 
-from deadletters.alerts.channels import DESTINATION_PREFIX
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
 from deadletters.contents.errors.fingerprints import Fingerprint, compute_fingerprint
 from deadletters.lifecycle.policies.decisions import choose_policies, decide
@@ -22,7 +21,7 @@ from deadletters.triage.groups.queries.mutes import IsFullyMuted
 from deadletters.triage.queues.queries import pauses
 from deadletters.triage.queues.queries.detail import MessageDetail, get_message
 from queues.conf import conf
-from queues.core.dead_letters import CONNECTOR_PREFIX
+from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
 from queues.core.exceptions import NoRoute, NotReady
 from queues.core.outcomes import OUTAGE_REASONS, Cause, FailureReason
 from queues.core.registry import registry
@@ -182,7 +181,7 @@ def find_lanes(source: str, now: datetime) -> dict[str, Lane]:
     sql = f"SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s) l"  # noqa: S608 - a constant
     by_name = defaultdict(list)
     for row in fetch_all(sql, [_list_queues(source), skipped, now, until, SCAN_LIMIT]):
-        if source != OUTBOX or not row.lane.startswith((DESTINATION_PREFIX, CONNECTOR_PREFIX)):
+        if source != OUTBOX or not row.lane.startswith((ALERT_PREFIX, CONNECTOR_PREFIX)):
             by_name[row.lane].append(Messages(source=source, **row._asdict()))
     names = pauses.exclude_paused(source, set(by_name), now) if by_name else set()
     lanes = {name: Lane(name=name, messages=by_name[name]) for name in sorted(names)}

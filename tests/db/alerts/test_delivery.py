@@ -10,8 +10,14 @@ from django.db.models.functions import Now
 from deadletters.alerts import channels
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.services import recover
-from queues.db import execute
-from queues.models import OutboxMessage
+from deadletters.triage.queues import pauses
+from deadletters.triage.queues.queries import pauses as pause_queries
+from deadletters.triage.queues.queries.depth import get_depth
+from queues import publish, send
+from queues.core.sources import INBOX, OUTBOX
+from queues.db import execute, fetch_all
+from queues.models import InboxMessage, OutboxMessage
+from queues.store.controls import database_now
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.draining import drain
@@ -32,6 +38,51 @@ def retry_now():
     OutboxMessage.objects.update(scheduled_for=Now())
     execute("UPDATE wh_streams SET due_at = now()")
     drain("wh_outbox")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("scope", "paused", "titles"),
+    [({"kind": "source"}, "here", ["Start"]), ({"kind": "destination", "value": "alert:chat"}, "alert:chat", [])],
+)
+def test_only_a_pause_of_its_own_destination_stops_a_notification(settings, operator, scope, paused, titles):
+    settings.QUEUES = {"ROUTES": {"here": "inbox"}}
+    destinations = {"here", "alert:chat"}
+    with receive_webhooks() as (url, received):
+        use_channel(settings, url)
+        notify("Start")
+        publish("test.N", 1, destination="here")
+        pauses.pause(source=OUTBOX, user=operator, **scope)
+
+        now = database_now()
+        assert get_depth(OUTBOX, now=now).paused == 1
+        assert OutboxMessage.objects.get(pause_queries.is_paused(OUTBOX, now)).destination == paused
+        assert pause_queries.exclude_paused(OUTBOX, destinations, now) == destinations - {paused}
+        drain(OUTBOX)
+
+    assert [webhook["title"] for webhook in received] == titles
+    assert OutboxMessage.objects.get(processed_at=None).destination == paused
+
+
+@pytest.mark.django_db
+def test_polling_finds_a_notification_in_the_paused_outbox(operator):
+    pauses.pause(source=OUTBOX, kind="source", user=operator)
+    publish("deadletters.Alert", {}, destination="alert:chat")
+
+    rows = fetch_all("SELECT lane FROM queues_waiting_lanes_wh_outbox('wh_outbox', interval '0')")
+
+    assert [row.lane for row in rows] == ["alert:chat"]
+
+
+@pytest.mark.django_db
+def test_pause_of_the_inbox_covers_a_type_that_is_named_like_a_channel(operator):
+    send("alert:chat", 1)
+    pauses.pause(source=INBOX, kind="source", user=operator)
+
+    now = database_now()
+    assert get_depth(INBOX, now=now).paused == 1
+    assert InboxMessage.objects.filter(pause_queries.is_paused(INBOX, now)).exists()
+    assert not pause_queries.exclude_paused(INBOX, {"alert:chat"}, now)
 
 
 @pytest.mark.django_db

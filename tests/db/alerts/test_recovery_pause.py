@@ -1,4 +1,6 @@
-"""A pause of recovery calls nobody for the outage that it prolongs."""
+"""A pause of recovery has no effect on alerts, except that they mention it."""
+
+import pytest
 
 from deadletters.models import DeadLetter
 from deadletters.recovery import pausing
@@ -8,37 +10,58 @@ from queues.store.controls import database_now
 from tests.support.draining import drain
 
 
-def fail(error):
+def fail(error, count=1):
     @handles("test.N")
     def handle(_message):
         raise error
 
-    send("test.N", 1)
+    for number in range(count):
+        send("test.N", number)
     while drain().messages:
         InboxMessage.objects.update(scheduled_for=database_now())
     assert DeadLetter.objects.exists()
 
 
-def test_outage_calls_a_person_only_an_hour_after_the_resume(timeline, operator):
-    pausing.pause(user=operator)
-    fail(ConnectionRefusedError())
+@pytest.mark.parametrize("is_paused", [True, False])
+def test_outage_notifies_at_once_and_pages_after_an_hour(timeline, operator, is_paused):
+    if is_paused:
+        pausing.pause(user=operator)
+    timeline.wait(24 * 60)
+    start = timeline.minute
+    fail(ConnectionRefusedError(), 20)
 
-    timeline.run(180, step=30)
-    pausing.resume(user=operator)
-    timeline.run(90, step=15)
+    timeline.run(120, step=30)
 
-    assert timeline.get_pages() == [(240, "trigger")]
+    assert timeline.get_pages() == [(start + 60, "trigger")]
+    assert [minute - start for minute, _notification in timeline.sent["default"]] == [0, 60]
+    for _minute, notification in timeline.sent["default"] + timeline.sent["pager"]:
+        assert ("Recovery is paused" in notification.body) == is_paused
+        assert ("automatic" in notification.title.lower()) != is_paused
 
 
-def test_short_pauses_do_not_hide_an_outage(timeline, operator):
+def test_pauses_neither_delay_nor_resolve_a_page(timeline, operator):
     fail(ConnectionRefusedError())
 
     for _ in range(2):
-        timeline.run(45, step=15)
+        timeline.run(15, step=15)
         pausing.pause(user=operator)
+        timeline.run(30, step=15)
         pausing.resume(user=operator)
+    timeline.run(15, step=15)
 
-    assert [action for _minute, action in timeline.get_pages()] == ["trigger"]
+    assert timeline.get_pages() == [(60, "trigger")]
+    assert [minute for minute, _notification in timeline.sent["default"]] == [0, 60]
+
+
+@pytest.mark.parametrize(("source", "is_mentioned"), [("inbox", True), ("outbox", False)])
+def test_notification_mentions_only_a_pause_of_its_own_source(timeline, operator, source, is_mentioned):
+    pausing.pause(user=operator, sources=[source])
+    fail(Terminal("declined"))
+
+    timeline.run(1)
+
+    ((_minute, notification),) = timeline.sent["default"]
+    assert ("Recovery is paused" in notification.body) == is_mentioned
 
 
 def test_letter_that_needs_a_person_still_calls_one(timeline, operator):

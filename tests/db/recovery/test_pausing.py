@@ -387,17 +387,17 @@ def test_letters_at_a_closed_gate_keep_their_day(shop, operator):
     assert HELD in {refreshed(letter).recovery_status for letter in letters}
 
 
-def test_group_is_set_aside_and_its_run_says_why(shop, operator):
+def test_group_stays_with_automation_and_its_run_says_why_it_waits(shop, operator):
     queue_recovery(by_policy, shop, operator)
     pausing.pause(user=operator)
-    wait(hours=2)
+    wait(minutes=30)
     rollup.roll_up()
 
     def get_kinds():
         sql = "SELECT kind FROM deadletters_count_unfinished(%s, '', clock_timestamp(), true)"
         return [row.kind for row in fetch_all(sql, [[FailureGroup.objects.get().pk]])]
 
-    assert get_kinds() == [DecisionKind.SET_ASIDE]
+    assert get_kinds() == [DecisionKind.AUTOMATIC]
     assert get_wait(RecoveryRun.objects.get(kind=RunKind.SCHEDULE)).kind == WaitKind.RECOVERY_PAUSED
     pausing.resume(user=operator)
     assert get_kinds() == [DecisionKind.AUTOMATIC]

@@ -11,6 +11,7 @@ from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.models import OperatorAction, RunState, SourceLimit
 from deadletters.models.sources import TaskCount
 from deadletters.recovery import pausing
+from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services as letter_services
 from deadletters.triage.queues.queries import pauses as pause_queries
 from queues import handles, send
@@ -100,6 +101,16 @@ def test_running_run_is_shown_as_paused(page, operator):
 
     assert select(page.get("/runs/"), ".chip.run-paused")
     assert select(page.get(run.get_absolute_url()), ".chip.run-paused")
+
+
+def test_group_list_does_not_claim_that_paused_letters_are_being_recovered(page, operator):
+    create_letter(next_recovery_at=timezone.now())
+    rollup.roll_up()
+    assert not select(page.get("/groups/"), "[data-recovery-paused]")
+
+    pausing.pause(user=operator)
+
+    assert select(page.get("/groups/"), "[data-recovery-paused]")
 
 
 def test_limited_user_pauses_exactly_their_sources(signed_in, member):

@@ -57,9 +57,7 @@ LANGUAGE sql STABLE AS $$
     SELECT unnest(s.called_groups), s.source FROM deadletters_stalls s JOIN rules r ON r.id = s.rule_id
     UNION
     SELECT run.group_id, run.source FROM deadletters_list_started_runs(true) run
-     WHERE run.is_by_policy AND run.waiting_since IS NOT NULL
-       AND (SELECT greatest(run.waiting_since, p.resumed_at) FROM deadletters_get_recovery_pause(run.source) p WHERE NOT p.is_paused)
-           <= p_now - {{default_outage_minutes}} * interval '1 minute'
+     WHERE run.is_by_policy AND run.waiting_since <= p_now - {{default_outage_minutes}} * interval '1 minute'
        AND NOT EXISTS (SELECT FROM rules r WHERE r.source IN ('', run.source) AND r.message_type = '' AND r.scope <> 'new')
 $$;
 
@@ -95,26 +93,21 @@ BEGIN
         SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, -n, NULL, NULL FROM in_runs
         UNION ALL
         SELECT * FROM in_runs
-    ), sources AS MATERIALIZED (
-        SELECT s.source_table, (SELECT CASE WHEN p.is_paused THEN 'set_aside' ELSE 'automatic' END
-                                  FROM deadletters_get_recovery_pause(s.source_table) p) AS kind_if_scheduled
-          FROM (SELECT DISTINCT source_table FROM counters) s
     ), by_source AS (
         SELECT g.group_id, g.last_seen_at, c.source_table,
                coalesce(c.run_id, CASE WHEN c.is_scheduled THEN gate.run_id END) AS run_id,
                deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[c.source_table], p_now) AS is_muted,
                CASE WHEN c.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'automatic'
-                    WHEN c.run_kind = 'automatic' THEN s.kind_if_scheduled
                     WHEN c.run_kind IS NOT NULL THEN c.run_kind
                     WHEN c.operator_disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'set_aside'
                     WHEN g.has_new_hold AND (c.source_table = ANY (g.held_sources)) IS NOT FALSE THEN 'set_aside'
                     WHEN c.recovery_status = {{RecoveryStatus.HELD}} OR NOT c.is_scheduled THEN 'needs_person'
-                    WHEN c.operator_disposition = {{Disposition.RETRY_NOW}} THEN s.kind_if_scheduled
+                    WHEN c.operator_disposition = {{Disposition.RETRY_NOW}} THEN 'automatic'
                     WHEN gate.kind <> 'automatic' THEN gate.kind
-                    WHEN p_is_enabled THEN s.kind_if_scheduled
+                    WHEN p_is_enabled THEN 'automatic'
                     ELSE 'needs_person' END AS kind,
                sum(c.n) AS letters, sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}) AS open_letters
-          FROM counters c JOIN groups g USING (fingerprint, version) JOIN sources s ON s.source_table = c.source_table
+          FROM counters c JOIN groups g USING (fingerprint, version)
           LEFT JOIN (SELECT DISTINCT ON (r.group_id, r.source) * FROM deadletters_list_started_runs(p_is_enabled) r
                       WHERE r.is_by_policy) gate ON (gate.group_id, gate.source) = (g.group_id, c.source_table)
          WHERE p_source IN ('', c.source_table)

@@ -48,8 +48,9 @@ WITH ranges (name, starts_at, ends_before) AS (
            END AS is_next
       FROM scanned w LEFT JOIN LATERAL (
            SELECT * FROM wh_streams s WHERE s.queue = {queue} AND s.stream_id = w.stream_id LIMIT 1) s ON true
-), pauses AS (
-    SELECT kind, value FROM queues_pauses WHERE source = %(source)s AND (until IS NULL OR until > %(now)s)
+), paused_lanes AS (
+    SELECT l.name FROM (SELECT DISTINCT coalesce(lane, '') FROM messages) AS l(name)
+     WHERE EXISTS (SELECT FROM queues_list_pauses(%(source)s, l.name, %(now)s))
 ), unavailable AS (
     SELECT name FROM queues_circuits WHERE state <> 'closed' AND %(source)s = 'wh_outbox'
     UNION ALL
@@ -71,7 +72,7 @@ WITH ranges (name, starts_at, ends_before) AS (
                lane IN (SELECT name FROM unavailable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
                AS oldest_due_at
       FROM messages,
-           LATERAL (SELECT 'source' IN (SELECT kind FROM pauses) OR lane IN (SELECT value FROM pauses)) AS p(is_paused)
+           LATERAL (SELECT coalesce(lane, '') IN (SELECT name FROM paused_lanes)) AS p(is_paused)
      GROUP BY 1, 2
 ), blocked_streams AS (
     SELECT FROM wh_streams

@@ -174,11 +174,8 @@ def _build_retrying_lane(row: Row) -> Lane:
 def _add_names_and_pauses(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:
     keys = {lane.key or "" for lane in lanes}
     names = {each.key: each.name for each in Perspective.objects.filter(pk__in=keys)} if source == PERSPECTIVES else {}
-    source_pause, lane_pauses = pauses.get_for_lanes(source, keys, now)
-    return [
-        replace(lane, name=names.get(key := lane.key or "", key), pause=source_pause or lane_pauses.get(key))
-        for lane in lanes
-    ]
+    lane_pauses = pauses.get_for_lanes(source, keys, now)
+    return [replace(lane, name=names.get(key := lane.key or "", key), pause=lane_pauses.get(key)) for lane in lanes]
 
 
 def _add_latest(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:

@@ -272,12 +272,12 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
 def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[QueuedMessage]:
     """Combine rows from `with_state` with their pauses, workers and retry limits, in a fixed number of queries."""
     lane_field = pauses.LANE_FIELDS[Source(source)]
-    lanes = {getattr(row, lane_field) for row in rows} - {None}
-    source_pause, lane_pauses = pauses.get_for_lanes(source, lanes, now)
+    lanes = {getattr(row, lane_field) for row in rows}
+    lane_pauses = pauses.get_for_lanes(source, lanes, now)
     worker_ids = {row.pk: _get_worker_id(row) for row in rows if row.state == "in_flight"}
     workers_by_id = ServiceInstance.objects.in_bulk(set(worker_ids.values()))
     last_outcomes = _get_last_outcomes([row for row in rows if row.state in ("delayed", "retrying")])
-    unreachable = _find_unreachable(source, lanes)
+    unreachable = _find_unreachable(source, lanes - {None})
 
     errors = hide_in_message_errors(source, [(row.pk, row.error_line) for row in rows if row.error_line])
     events = perspectives.describe_events(rows) if source == PERSPECTIVES else {}
@@ -297,7 +297,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 is_behind=row.is_behind,
                 behind_until=_get_behind_until(row, now),
                 held_by=row.held_by,
-                pause=source_pause or lane_pauses.get(lane),
+                pause=lane_pauses.get(lane),
                 is_unreachable=lane in unreachable,
                 due_at=row.scheduled_for,
                 cycle=row.cycle,

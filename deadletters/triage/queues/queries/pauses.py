@@ -1,4 +1,7 @@
-"""Queries for active pauses. A pause covers either a whole source or one of its lanes."""
+"""Queries for active pauses. A pause covers either a whole source or one of its lanes.
+
+These queries must agree with `queues/sql/pauses.sql`, which decides for the drainers.
+"""
 
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
@@ -6,6 +9,7 @@ from datetime import datetime
 
 from django.db.models import Case, Exists, OuterRef, Q, QuerySet, When
 
+from queues.core.dead_letters import ALERT_PREFIX
 from queues.models import PauseKind, Source, SourcePause
 
 LANE_FIELDS = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
@@ -45,22 +49,29 @@ def is_paused(source: str, now: datetime) -> Q:
     active = get_active(now).filter(source=source)
     column = LANE_FIELDS[Source(source)]
     lane_pauses = active.filter(kind=LANE_KINDS[Source(source)], value=OuterRef(column))
-    return Q(Exists(active.filter(kind=PauseKind.SOURCE))) | Q(Exists(lane_pauses))
+    has_source_pause = Q(Exists(active.filter(kind=PauseKind.SOURCE)))
+    if source == Source.OUTBOX:
+        has_source_pause &= ~Q(destination__startswith=ALERT_PREFIX)
+    return has_source_pause | Q(Exists(lane_pauses))
 
 
-def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> tuple[SourcePause | None, Mapping[str, SourcePause]]:
-    """Return the pause of the whole source, if any, and the given lanes' pauses by lane."""
-    active = get_active(now).filter(source=source)
-    is_lane_pause = Q(kind=LANE_KINDS[Source(source)], value__in=lanes)
-    by_key = {(pause.kind, pause.value): pause for pause in active.filter(Q(kind=PauseKind.SOURCE) | is_lane_pause)}
-    source_pause = by_key.pop((PauseKind.SOURCE, ""), None)
-    return source_pause, {value: pause for (_, value), pause in by_key.items()}
+def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> Mapping[str, SourcePause]:
+    """Return a pause for each paused lane, preferring that of the whole source. A missing destination is None."""
+    active = get_active(now).filter(source=source, value__in=["", *lanes])
+    by_value = {pause.value: pause for pause in active}
+    by_lane = {}
+    for lane in lanes:
+        is_notification = source == Source.OUTBOX and (lane or "").startswith(ALERT_PREFIX)
+        if "" in by_value and not is_notification:
+            by_lane[lane] = by_value[""]
+        elif lane in by_value:
+            by_lane[lane] = by_value[lane]
+    return by_lane
 
 
 def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
     """Return the lanes that no pause covers."""
-    source_pause, lane_pauses = get_for_lanes(source, lanes, now)
-    return set() if source_pause else lanes - set(lane_pauses)
+    return lanes - set(get_for_lanes(source, lanes, now))
 
 
 def summarize(now: datetime) -> PauseSummary:
