@@ -117,6 +117,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
 
 class PauseForm(OptimisticLockForm):
+    username = ""  # The admin sets this for each request.
     allow_unknown = forms.BooleanField(
         label="Pause even if unknown",
         help_text="For example, before the deploy that adds it.",
@@ -136,6 +137,10 @@ class PauseForm(OptimisticLockForm):
             pause_services.check_pause(**target, until=until, allow_unknown=allow_unknown)
         except ValidationError as exc:
             add_service_error(self, exc)
+            return
+        is_new = self.instance.pk is None
+        if is_new and pause_services.has_paused(self.username, source=target["source"], value=target["value"] or ""):
+            raise ValidationError("You have already paused this.", code="unique")
 
 
 @admin.register(SourcePause)
@@ -164,6 +169,11 @@ class SourcePauseAdmin(AuditedAdmin):
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         fields = super().get_fields(request, obj)
         return fields if obj else [*fields, "allow_unknown"]
+
+    def get_form(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        form: Any = super().get_form(request, *args, **kwargs)  # Django creates a new class for each call.
+        form.username = request.user.get_username()
+        return form
 
     def get_sources(self, obj: SourcePause) -> list[str] | None:
         return pause_services.get_affected_sources(obj.source, obj.value.strip())

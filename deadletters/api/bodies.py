@@ -254,6 +254,10 @@ class QueueScope(CommentBody):
     )
 
 
+class QueueResume(QueueScope):
+    force = serializers.BooleanField(default=False, help_text="Also end a pause that another user made.")
+
+
 class QueuePause(QueueScope):
     until = TimeField(**CLEARABLE, help_text="When the pause ends by itself.")
     allow_unknown = serializers.BooleanField(required=False, help_text="Pause even if the name is unknown.")

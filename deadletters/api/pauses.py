@@ -36,7 +36,7 @@ class RecoveryPause(Endpoint):
 class RecoveryResume(Endpoint):
     @Operation(id="resume_recovery", permissions=[RECOVER], body=bodies.RecoveryResume, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """End the pause of recovery that has the same sources."""
+        """End your pause of recovery that has the same sources. Those of other users need `force`."""
         return PAUSE_CHANGE.serialize(pausing.resume(user=request.user, **data))
 
 
@@ -56,10 +56,8 @@ class QueuePause(Endpoint):
 
 
 class QueueResume(Endpoint):
-    @Operation(id="resume_queue", permissions=[TRIAGE], body=bodies.QueueScope, response=PAUSE_CHANGE)
+    @Operation(id="resume_queue", permissions=[TRIAGE], body=bodies.QueueResume, response=PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """End the pause that has the same queue and name."""
+        """End your pause that has the same queue and name. Those of other users need `force`."""
         source = QUEUES[data.pop("queue")]
-        is_changed = pauses.resume_scope(user=request.user, source=source, **data)
-        message = pauses.describe_resume(source, is_changed=is_changed)
-        return PAUSE_CHANGE.serialize(is_changed=is_changed, message=message)
+        return PAUSE_CHANGE.serialize(pauses.resume_scope(user=request.user, source=source, **data))

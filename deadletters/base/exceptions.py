@@ -28,7 +28,7 @@ class UnreadableBody(DeadLettersError):
 
 
 class AlreadyPaused(DeadLettersError):
-    """An equivalent pause is already active."""
+    """The same user already has an active pause of the same scope."""
 
 
 def field_error(field: str, problem: str, *, code: str = "invalid") -> ValidationError:

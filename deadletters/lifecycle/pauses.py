@@ -1,6 +1,7 @@
 """Read and lock the pauses of recovery. `recovery/pausing.py` changes them, and `rules/pauses.sql` has the rule.
 
 A pause is a row of `queues_pauses`. Its `value` is the `source_table` of the letters that it covers, or "" for all.
+Each user has their own rows, so that one can resume without ending the pause of another.
 Resuming sets `until` and keeps the row, because the time limits of waiting letters start again then.
 """
 

@@ -30,10 +30,9 @@ from deadletters.recovery import services, snapshot, store
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import runs
 from deadletters.triage.letters.queries.sources import check_source
-from deadletters.triage.queues.pauses import clean_reason
+from deadletters.triage.queues.pauses import clean_reason, name_authors
 from queues.core.sources import BROKER, INBOX
 from queues.db import fetch_all, uuid_array
-from queues.masking.text import mask_text
 from queues.models import SourcePause
 from queues.models.controls import RECOVERY
 from queues.store.controls import database_now
@@ -75,7 +74,7 @@ class Result:
 
 @transaction.atomic
 def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result:
-    """Send no letter of these sources until they are resumed. A pause that exists keeps its author and reason.
+    """Send no letter of these sources until they are resumed. A repeat by the same user keeps the first reason.
 
     Args:
         user: The acting user.
@@ -90,10 +89,12 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
     for name in sources:
         check_source(name)
     lock_pauses()
-    added = values - set(get_recovery_pauses().values_list("value", flat=True))
-    fields = {"paused_by": actor.name, "paused_at": database_now(), "reason": clean_reason(reason), "until": None}
+    added = values - set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
+    fields = {"paused_at": database_now(), "reason": clean_reason(reason), "until": None}
     for value in added:
-        SourcePause.with_recovery.update_or_create(source=RECOVERY, kind=RECOVERY, value=value, defaults=fields)
+        SourcePause.with_recovery.update_or_create(
+            source=RECOVERY, kind=RECOVERY, value=value, paused_by=actor.name, defaults=fields
+        )
     taken_back = take_back_queued(values)
     if added:
         after = {"sources": _describe_for_audit(added), **vars(taken_back)}
@@ -115,7 +116,7 @@ def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "", force: b
     actor, values = _authorize(user, sources)
     lock_pauses()
     pauses = get_recovery_pauses().filter(value__in=values)
-    kept = None if force else pauses.exclude(paused_by=actor.name).first()
+    kept = [] if force else list(pauses.exclude(paused_by=actor.name))
     if kept:
         pauses = pauses.filter(paused_by=actor.name)
     if ended := set(pauses.values_list("value", flat=True)):
@@ -123,7 +124,10 @@ def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "", force: b
         log.record(actor=actor, action="resume_recovery", after={"sources": _describe_for_audit(ended)}, reason=reason)
         wakeups.wake_scheduler()
         wakeups.wake_dispatcher()
-        message = _("Ended the pause of recovery for %(sources)s.") % {"sources": describe(ended)}
+        if kept:
+            message = _("Ended your pause.")
+        else:
+            message = _("Ended the pause of recovery for %(sources)s.") % {"sources": describe(ended)}
     else:
         message = _("Nothing was changed.")
     if remaining := set(get_recovery_pauses().values_list("value", flat=True)):
@@ -131,7 +135,7 @@ def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "", force: b
     elif not ended:
         message += " " + _("Recovery is not paused.")
     if kept:
-        message += " " + _("Use force to end the pause that %(user)s made.") % {"user": mask_text(kept.paused_by)}
+        message += " " + _("Use force to end the pause that %(users)s made.") % {"users": name_authors(kept)}
     return Result(is_changed=bool(ended), message=message)
 
 

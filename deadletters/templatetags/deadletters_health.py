@@ -69,19 +69,30 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 
 @register.inclusion_tag("deadletters/recovery/_pause_all.html", takes_context=True)
 def pause_recovery_button(context: Any) -> dict[str, Any]:
-    """Offer to pause the sources that the user may recover, unless they are all paused."""
-    allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
-    if not allowed or is_recovery_paused(context, allowed.names):
+    """Offer to pause the sources that the user may recover, unless this user has paused them all.
+
+    The offer stands during another user's pause, because a deploy script can end its own at any moment.
+    """
+    user = context["request"].user
+    allowed = get_allowed_sources(user, permissions.RECOVER)
+    if not allowed or is_recovery_paused(context, allowed.names, by=user.get_username()):
         return {}
     values = {ALL_SOURCES} if allowed.names is None else allowed.names
-    return {"form": PauseRecoveryForm(), "sources": pausing.describe(values), "csrf_token": context.get("csrf_token")}
+    return {
+        "form": PauseRecoveryForm(),
+        "label": _("Keep recovery paused") if is_recovery_paused(context, allowed.names) else _("Pause all recovery"),
+        "sources": pausing.describe(values),
+        "csrf_token": context.get("csrf_token"),
+    }
 
 
 @register.simple_tag(takes_context=True)
-def is_recovery_paused(context: Any, sources: Iterable[str] | None) -> bool:
-    """Return True if recovery is paused for each of the sources. None stands for every source."""
+def is_recovery_paused(context: Any, sources: Iterable[str] | None, by: str | None = None) -> bool:
+    """Return True if anyone, or the user named `by`, has paused each of the sources. None stands for every source."""
     health = _load_health(context["request"]).value
-    paused = {row.value for rows in (health.recovery_pauses if health else ()) for row in rows}
+    paused: set[str] = set()
+    for rows in health.recovery_pauses if health else ():
+        paused.update(row.value for row in rows if by in (None, row.paused_by))
     return ALL_SOURCES in paused or (sources is not None and paused.issuperset(sources))
 
 

@@ -22,6 +22,7 @@ from deadletters.reports.changes import get_letters_state
 from deadletters.reports.setup import get_setup
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.letters.queries.sources import list_sources
+from deadletters.triage.queues.pauses import name_authors
 from deadletters.triage.queues.queries import depth, lanes, pauses, perspectives, streams
 from deadletters.triage.queues.queries.usage import list_shown_queues
 from deadletters.web.common.decorators import require_permission
@@ -82,7 +83,7 @@ def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> An
             "source": queue,
             "depth": depths[queue],
             "oldest_due_at": depth.get_depth(queue, now=now, due_only=True).oldest_due_at,
-            "pause": paused.get(queue),
+            "paused_by": name_authors(paused.get(queue, ())),
             "perspectives": perspectives.summarize(now) if queue == PERSPECTIVES else None,
         }
         for queue in list_shown_queues()

@@ -27,6 +27,7 @@ class QueuePauseManager(models.Manager["SourcePause"]):
 class SourcePause(models.Model):
     """A source, message type, perspective or destination that an operator has paused.
 
+    Each user who pauses a target has their own row, and the target is paused while any of them is active.
     Resuming deletes the row. An expired pause has no effect, and is replaced if the same target is paused again.
 
     The table also has the dashboard's pauses of recovery, which `objects` leaves out. See `RECOVERY`.
@@ -54,7 +55,7 @@ class SourcePause(models.Model):
         verbose_name = "pause"
         constraints = [
             # Also used to look up a source's pauses when claiming.
-            models.UniqueConstraint(name="queues_pauses_unique", fields=["source", "kind", "value"]),
+            models.UniqueConstraint(name="queues_pauses_unique", fields=["source", "kind", "value", "paused_by"]),
             models.CheckConstraint(
                 name="queues_pauses_timestamps_in_range", condition=timestamps_in_range("paused_at", "until")
             ),

@@ -15,7 +15,7 @@ SELECT *, statement_timestamp() AS read_at,
        extract(epoch FROM statement_timestamp() - states.oldest)::float8 AS oldest_seconds,
        (SELECT count(*) FROM queues_circuits c
          WHERE states.source = 'wh_outbox' AND c.state <> 'closed') AS circuits_open,
-       (SELECT count(*) FROM queues_pauses p
+       (SELECT count(DISTINCT p.value) FROM queues_pauses p
          WHERE p.source = states.source AND (p.until IS NULL OR p.until > statement_timestamp())) AS pauses
   FROM (SELECT 'wh_inbox' AS source, * FROM queues_count_wh_inbox()
         UNION ALL SELECT 'wh_outbox', * FROM queues_count_wh_outbox()

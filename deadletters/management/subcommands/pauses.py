@@ -29,8 +29,8 @@ LANES = {"inbox": "message type", "outbox": "destination", "perspectives": "pers
 
 def register(subparsers: Any) -> None:
     add_subcommand(subparsers, "pauses", handle_list, "list the pauses of recovery and of the queues")
-    recovery, *_queues = _add_targets(subparsers, "resume", handle_resume_recovery, handle_resume_queue)
-    recovery.add_argument("--force", action="store_true", help="also end a pause that another user made")
+    for parser in _add_targets(subparsers, "resume", handle_resume_recovery, handle_resume_queue):
+        parser.add_argument("--force", action="store_true", help="also end a pause that another user made")
     _recovery, *queues = _add_targets(subparsers, "pause", handle_pause_recovery, handle_pause_queue)
     for parser in queues:
         parser.add_argument(
@@ -108,10 +108,10 @@ def handle_pause_queue(context: Context) -> int:
 
 def handle_resume_queue(context: Context) -> int:
     options = context.options
-    is_changed = pauses.resume_scope(
-        user=context.user, source=options.queue, value=options.name or "", reason=options.comment
+    result = pauses.resume_scope(
+        user=context.user, source=options.queue, value=options.name or "", reason=options.comment, force=options.force
     )
-    return _write_change(context, pauses.describe_resume(options.queue, is_changed=is_changed), is_changed=is_changed)
+    return _write_change(context, result.message, is_changed=result.is_changed)
 
 
 def _write_change(context: Context, message: str, *, is_changed: bool) -> int:

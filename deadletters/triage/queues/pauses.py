@@ -1,7 +1,8 @@
 """Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited."""
 
+from collections.abc import Iterable
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
@@ -18,6 +19,7 @@ from deadletters.triage.queues.queries.names import is_known_lane
 from deadletters.triage.queues.queries.pauses import LANE_KINDS, get_active
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import SOURCES
+from queues.masking.text import mask_text
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
 from queues.perspectives.subscriptions import find_perspective
 from queues.store import controls
@@ -32,6 +34,13 @@ UNKNOWN_MESSAGES = {
     Source.OUTBOX: gettext_lazy("No such destination is known, so nothing was paused."),
     Source.PERSPECTIVE: gettext_lazy("No such perspective is known, so nothing was paused."),
 }
+
+
+class ResumeResult(NamedTuple):
+    """`is_changed` is true if a pause has ended, even if others remain. `message` is meant for the user."""
+
+    is_changed: bool
+    message: str
 
 
 def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
@@ -69,7 +78,7 @@ def pause(
         PermissionDenied: The user lacks the triage permission.
         ValidationError: The scope is invalid, `until` is not in the future, or the name is unknown and
             `allow_unknown` is not set.
-        AlreadyPaused: An active pause has the same scope.
+        AlreadyPaused: The user has an active pause of the same scope. That of another user is no conflict.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
     check_pause(source=source, kind=kind, value=value, until=until, allow_unknown=allow_unknown)
@@ -111,7 +120,7 @@ def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | Non
 
 @transaction.atomic
 def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
-    """Remove a pause, wake the drainers, and return the removed pause.
+    """Remove one user's pause, wake the drainers, and return the removed pause.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
@@ -125,21 +134,64 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
 
 
 @transaction.atomic
-def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "") -> bool:
-    """Remove the pause of a whole source, or of the lane named by `value`. Return False if there is no active one.
+def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "", force: bool = False) -> ResumeResult:
+    """Remove the user's pause of a whole source, or of the lane named by `value`.
+
+    Without `force`, the pauses of other users remain, so that a deploy script cannot end one made in an emergency.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
     """
-    authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
-    active = get_active(controls.database_now()).select_for_update()
-    source_pauses = list(active.filter(source=source, value__in=[value.strip(), _get_lane(source, value)]))
-    for source_pause in source_pauses:
+    actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
+    values = [value.strip(), _get_lane(source, value)]
+    in_scope = get_active(controls.database_now()).filter(source=source, value__in=values)
+    is_changed = False
+    kept = []
+    for source_pause in in_scope.order_by("pk").select_for_update():
+        if force or source_pause.paused_by == actor.name:
+            resume(pause_id=source_pause.pk, user=user, reason=reason)
+            is_changed = True
+        else:
+            kept.append(source_pause)
+
+    if not kept:
+        return ResumeResult(is_changed, _describe_resume(source, is_changed=is_changed))
+    outcome = _("Ended your pause.") if is_changed else _("Nothing was changed.")
+    warning = _("This is still paused by %(users)s. Use force to resume anyway.") % {"users": name_authors(kept)}
+    return ResumeResult(is_changed, f"{outcome} {warning}")
+
+
+@transaction.atomic
+def resume_shown(*, newest_id: int, user: Any, reason: str = "") -> str:
+    """Remove the pauses that a page has shown for one scope, whoever made them. Return the message for the user.
+
+    `newest_id` is the newest of them. A later pause remains, because the user has not read its reason.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        SourcePause.DoesNotExist: That pause has already been removed.
+    """
+    authorize_ignoring_limits(user, permissions.TRIAGE)
+    newest = SourcePause.objects.get(pk=newest_id)
+    scope = {"source": newest.source, "value": newest.value}
+    shown = list(SourcePause.objects.filter(**scope, pk__lte=newest_id).order_by("pk").select_for_update())
+    if not shown:
+        raise SourcePause.DoesNotExist
+    for source_pause in shown:
         resume(pause_id=source_pause.pk, user=user, reason=reason)
-    return bool(source_pauses)
+
+    if later := get_active(controls.database_now()).filter(**scope):
+        message = _("Ended the pause, but this has since been paused again by %(users)s.")
+        return message % {"users": name_authors(later)}
+    return _describe_resume(newest.source, is_changed=True)
 
 
-def describe_resume(source: str, *, is_changed: bool) -> str:
+def name_authors(source_pauses: Iterable[SourcePause]) -> str:
+    """Return the masked names of the users who made the pauses, separated by commas."""
+    return ", ".join(sorted({mask_text(source_pause.paused_by) for source_pause in source_pauses}))
+
+
+def _describe_resume(source: str, *, is_changed: bool) -> str:
     """Return the translated result of a resume, with the number of pauses that remain in the queue."""
     message = _("Resumed.") if is_changed else _("There is no such pause. Nothing was changed.")
     remaining = get_active(controls.database_now()).filter(source=source)
@@ -203,6 +255,12 @@ def check_pause(
     _check_until(until)
     if lane and not allow_unknown and not is_known_lane(source, lane, controls.database_now()):
         raise ValidationError({"value": ValidationError(UNKNOWN_MESSAGES[Source(source)], code=UNKNOWN_NAME)})
+
+
+def has_paused(username: str, *, source: str, value: str) -> bool:
+    """Return True if a user has an active pause of a whole source, or of the lane named by `value`."""
+    active = get_active(controls.database_now())
+    return active.filter(source=source, value=_get_lane(source, value), paused_by=username).exists()
 
 
 def _get_lane(source: str, name: str) -> str:

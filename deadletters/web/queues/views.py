@@ -47,7 +47,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def pause(request: HttpRequest) -> HttpResponse:
-    """Pause a source, type, destination or perspective. Answers 409 if it is already paused."""
+    """Pause a source, type, destination or perspective. Answers 409 if the user has already paused it."""
     form = PauseForm(request.POST)
     if form.is_valid():
         data = form.cleaned_data
@@ -75,13 +75,13 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
-    """End a pause. Answers 409 if it has already ended."""
+    """End a pause, and the earlier ones of the same scope. Answers 409 if it has already ended."""
     try:
-        ended = pauses.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
+        message = pauses.resume_shown(newest_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
     except SourcePause.DoesNotExist:
         conflict = _("That pause had already ended. Nothing was changed.")
         return _render_overview(request, conflict=conflict, status=HTTPStatus.CONFLICT)
-    messages.success(request, pauses.describe_resume(ended.source, is_changed=True))
+    messages.success(request, message)
     return redirect("deadletters:queue_overview")
 
 
@@ -96,6 +96,7 @@ def _render_overview(
     for source in list_shown_queues():
         section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
         total = totals.value[source] if totals.value else None
+        source_pauses = active_pauses.value.by_source.get(source, ()) if active_pauses.value else ()
         cards.append(
             {
                 "source": source,
@@ -103,7 +104,8 @@ def _render_overview(
                 "depth": section,
                 "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, depth=total, now=now)),
                 "total": section.value.total(total) if section.value else total,
-                "pause": active_pauses.value.by_source.get(source) if active_pauses.value else None,
+                "pauses": source_pauses,
+                "is_paused_by_user": any(each.paused_by == request.user.get_username() for each in source_pauses),
             }
         )
     all_workers = load_section("workers", workers.get_workers)

@@ -62,8 +62,10 @@ def test_only_pause_expiry_and_reason_are_editable(staff_client):
 
 def test_duplicate_pause_is_a_form_error(staff_client):
     SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="olga")
+    url, data = admin_url(SourcePause, "add"), {"source": "wh_inbox", "kind": "source", "value": ""}
+    assert staff_client.post(url, data).status_code == 302  # Another user's pause is no duplicate.
 
-    response = staff_client.post(admin_url(SourcePause, "add"), {"source": "wh_inbox", "kind": "source", "value": ""})
+    response = staff_client.post(url, data)
 
     assert response.status_code == 200
     assert response.context["adminform"].form.errors

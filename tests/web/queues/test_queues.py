@@ -139,13 +139,14 @@ def test_invalid_pause_keeps_the_input(page, data, field):
     assert not SourcePause.objects.exists()
 
 
-def test_second_pause_conflicts(page):
+def test_second_pause_of_the_same_user_conflicts(page):
     create_pause()
+    SourcePause.objects.update(paused_by="olga")
 
     response = page.post(get_url("pause_create"), {"scope": "inbox"})
 
     assert response.status_code == 409
-    assert "lea" in get_text(response, ".queue-pause")
+    assert "olga" in get_text(response, ".queue-pause")
     assert not OperatorAction.objects.exists()
 
 

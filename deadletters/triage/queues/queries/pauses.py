@@ -27,10 +27,13 @@ COUNT_CAP = 1_000
 
 @dataclass(frozen=True, kw_only=True)
 class PauseSummary:
-    """Pauses of whole sources, and the newest lane pauses. `omitted` counts the rest, up to `COUNT_CAP + 1`."""
+    """Pauses of whole sources, and the newest lane pauses. `omitted` counts the rest, up to `COUNT_CAP + 1`.
 
-    by_source: Mapping[str, SourcePause]
-    lane_pauses: Sequence[SourcePause]
+    Each source or lane has a list with the pause of each user, newest first.
+    """
+
+    by_source: Mapping[str, Sequence[SourcePause]]
+    lane_pauses: Sequence[Sequence[SourcePause]]
     omitted: int
 
 
@@ -77,9 +80,15 @@ def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
 def summarize(now: datetime) -> PauseSummary:
     """Return the active pauses for the queue overview, in one query."""
     sources_first = Case(When(kind=PauseKind.SOURCE, then=0), default=1)
-    pauses = get_active(now).order_by(sources_first, "-paused_at", "-id")[: len(Source) + MAX_LISTED + COUNT_CAP + 1]
-    by_source = {pause.source: pause for pause in pauses if pause.kind == PauseKind.SOURCE}
-    lane_pauses = [pause for pause in pauses if pause.kind != PauseKind.SOURCE]
+    pauses = get_active(now).order_by(sources_first, "-id")[: len(Source) + MAX_LISTED + COUNT_CAP + 1]
+    by_source: dict[str, list[SourcePause]] = {}
+    by_lane: dict[tuple[str, str], list[SourcePause]] = {}
+    for pause in pauses:
+        if pause.kind == PauseKind.SOURCE:
+            by_source.setdefault(pause.source, []).append(pause)
+        else:
+            by_lane.setdefault((pause.source, pause.value), []).append(pause)
+    lane_pauses = list(by_lane.values())
     return PauseSummary(
         by_source=by_source,
         lane_pauses=lane_pauses[:MAX_LISTED],
