@@ -185,7 +185,9 @@ class PlanOptions(Body):
     ignore_eta = serializers.BooleanField(required=False, help_text="Send a task now, even if it is due later.")
     include_held = serializers.BooleanField(required=False)
     skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")
-    skip_noted = serializers.BooleanField(required=False, help_text="Skip letters with a note on them or a subject.")
+    skip_noted = serializers.BooleanField(
+        required=False, help_text="Skip letters with a note on them or a subject, and hold them for inspection."
+    )
     by_name = serializers.BooleanField(required=False, help_text="Choose `by_name` of the `call_choices`.")
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
     starts_at = TimeField(**CLEARABLE)

@@ -39,6 +39,10 @@ ACTIONS = {
         gettext_lazy("Release after a refusal"),
         gettext_lazy("Ended the hold of a refused recovery, because the build or the destination has changed"),
     ),
+    "hold_noted": (
+        gettext_lazy("Hold after a skip"),
+        gettext_lazy("Skipped the letter in a run because of a note, and held it"),
+    ),
     "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into this group")),
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Restored a merged group")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),

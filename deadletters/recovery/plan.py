@@ -47,7 +47,7 @@ class Plan:
         ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
-        skip_noted: Skip letters that have a note, or whose subject has one, when the run is confirmed.
+        skip_noted: Skip and hold letters that have a note, or whose subject has one, when the run is confirmed.
         by_name: Let workers move the arguments of the letters that have one of `refused_signatures`.
         by_position: Send the letters that have one of `refused_signatures` without their parameter names.
         refused_signatures: Set when the run starts, because sending a letter removes its refusal.
@@ -168,7 +168,7 @@ class Plan:
         if self.skip_warned:
             parts.append(_("skipping letters with warnings"))
         if self.skip_noted:
-            parts.append(_("skipping letters with notes"))
+            parts.append(_("skipping and holding letters with notes"))
         if self.by_name:
             parts.append(_("passing refused arguments by name"))
         if self.by_position:

@@ -32,7 +32,7 @@ from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.transitions import Cancellation, cancel_recoveries
 from deadletters.models import DeadLetter, Decision, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import StopReason
-from deadletters.recovery import snapshot, store
+from deadletters.recovery import noted, snapshot, store
 from deadletters.recovery.dispatcher import continue_stopping, dispatch_run, end_canary
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
@@ -179,8 +179,9 @@ def start(
     _check_plan(user, run, plan)
     waiting = runs.count_waiting(run_id)
     _check_count(count, waiting)
+    reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
     if plan.skip_noted:
-        waiting -= snapshot.skip_noted_items(run_id)
+        waiting -= noted.skip_and_hold(run_id, actor, reason)
     if plan.skip_warned:
         waiting -= snapshot.skip_warned_items(run_id, Decision.HAS_WARNINGS)
     elif run.warned_count and not acknowledge_warnings:
@@ -190,7 +191,6 @@ def start(
 
     if plan.by_name or plan.by_position:
         plan = replace(plan, refused_signatures=_get_chosen_signatures(run_id, plan))
-    reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
     store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=reason)
     details = {"plan": plan.as_json(), "letters": waiting}
     if run.warned_count:

@@ -20,7 +20,6 @@ from deadletters.models.recovery import TRIED_POSITION
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
-from deadletters.recovery.queries.notes import NOTED_ITEMS_SQL
 from deadletters.triage.letters.queries import listing
 from queues.db import execute, fetch_all, fetch_value
 
@@ -137,10 +136,6 @@ _SKIP_WARNED_SQL = f"""
 UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, ended_at = now()
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ({_WARNED_ITEMS_SQL}) w WHERE NOT w.blocking <@ %(allowed)s::text[]))
 """  # noqa: S608 - built from constants
-_SKIP_NOTED_SQL = f"""
-UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, ended_at = now()
- WHERE item_id = ANY (ARRAY(SELECT item_id FROM ({NOTED_ITEMS_SQL}) noted))
-"""  # noqa: S608 - built from constants
 
 
 def take_snapshot(run: RecoveryRun) -> None:
@@ -228,11 +223,6 @@ def _save_warnings(run_id: UUID) -> None:
 def skip_warned_items(run_id: UUID, reason: ItemReason | Decision, allowed: Sequence[str] = ()) -> int:
     """Skip the waiting items of a locked run whose letters have more than notices and these. Return their number."""
     return execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
-
-
-def skip_noted_items(run_id: UUID) -> int:
-    """Skip the waiting items of a locked run whose letters or subjects have a note. Return their number."""
-    return execute(_SKIP_NOTED_SQL, {"run": run_id, "reason": ItemReason.HAS_NOTE.value})
 
 
 def get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:

@@ -121,3 +121,17 @@ def test_choice_to_skip_survives_reading_all_notes(open_page, operator):
 
     expect(page.locator("#noted-letters li")).to_have_count(1)
     expect(skip).to_be_checked()
+
+
+def test_note_form_holds_its_letter(open_page, operator):
+    letter = create_letter()
+    page = open_page()
+    sign_in(page, "olga", letter.get_absolute_url())
+    page.goto(f"{page.url}#notes")  # As in the links of a review.
+    page.get_by_label("New note").fill("Paid by phone")
+
+    page.get_by_role("button", name="Hold with this note").click()
+
+    expect(page.locator("[data-wait=held]")).to_be_visible()
+    expect(page.get_by_label("New note")).to_be_empty()
+    assert letter.notes.count() == 1

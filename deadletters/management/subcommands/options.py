@@ -132,7 +132,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
     group.add_argument("--ignore-eta", action="store_true", default=None, help="send tasks now that are due later")
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
-    group.add_argument("--skip-noted", action="store_true", default=None, help="skip letters that have notes")
+    group.add_argument("--skip-noted", action="store_true", default=None, help="skip and hold letters that have notes")
     add_removed_option(parser, "--accept-logged-errors", "accept_logged_errors")
     group.add_argument(
         "--by-name",

@@ -245,7 +245,8 @@ def _format_notes(run: RecoveryRun) -> Iterator[str]:
         return
     yield from (f"  {format_note(note)}" for note in notes.on_groups)
     if notes.total:
-        yield f"  Letters with notes: {notes.total:,}, of which {len(notes.letters)} follow. --skip-noted skips all."
+        yield f"  Letters with notes: {notes.total:,}, of which {len(notes.letters)} follow."
+        yield "  --skip-noted skips them all, and holds them for inspection."
     for row in notes.letters:
         names = "".join(f" ({mask_text(each.type)} {mask_subject(each.type, each.id)})" for each in row.subjects)
         yield f"    {row.letter.pk}{names}"

@@ -13,6 +13,7 @@ from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
+from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.audit.log import authorize
 from deadletters.base.display import dates
@@ -110,7 +111,7 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
 @require_permission(ACTIONS["note"].permission)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Add a note. Notes change nothing on the letter, so they are accepted in any state."""
+    """Add a note, which is accepted in any state. With `hold`, also hold the letter."""
     letter = get_letter_or_404(dead_letter_id, lock=True, with_payload=False)
     text = request.POST.get("text", "")
     status = HTTPStatus.OK
@@ -119,6 +120,8 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         note = services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
     except ValidationError as exc:
         status, errors = HTTPStatus.UNPROCESSABLE_ENTITY, {"note_error": error_message(exc), "note_text": text}
+    if not errors and request.POST.get("hold"):
+        return _hold_after_note(request, letter)
     if wants_fragment(request):
         context = get_notes_context(request, letter) | errors
         if not errors and "latest_note" in request.POST:
@@ -129,6 +132,21 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if errors:
         return render_letter(request, get_letter_or_404(letter.pk), status=status, **errors)
     return _succeed(request, letter, _("Note added."))
+
+
+def _hold_after_note(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
+    """Hold a letter and load its whole page again. The new note stays even if the letter can no longer be held."""
+    try:
+        changed = services.change_letter(dead_letter_id=letter.pk, user=request.user, action="hold")
+    except ValidationError as error:
+        messages.warning(request, f"{_('Note added, but the letter was not held.')} {error_message(error)}")
+    else:
+        outcome = describe_triage(ACTIONS["hold"], letter, changed) if changed else _("The letter was already held.")
+        messages.success(request, f"{_('Note added.')} {outcome}")
+    response = redirect_to_letter(request, letter.pk)
+    if wants_fragment(request):
+        return HttpResponseClientRedirect(response["Location"])
+    return response
 
 
 def describe_recovery(response: services.RecoverResponse) -> str:

@@ -160,6 +160,7 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
         "max_note": services.MAX_NOTE,
+        "offers_hold": ACTIONS["hold"].applies_to(letter),
         "can_triage": ACTIONS["note"].is_permitted(request.user, letter),
         "now": timezone.now(),
     }

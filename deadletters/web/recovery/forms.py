@@ -56,8 +56,9 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     skip_noted = forms.BooleanField(
         label=_("Skip letters that have notes"),
         help_text=_(
-            "Counts the notes that are on a letter or its subjects when you confirm. A skipped letter keeps blocking "
-            "its stream, and a policy may send it unless you hold it. Identical calls without a note are still sent."
+            "Skipped letters are held for inspection: no policy or deploy sends them, and they still need attention. "
+            "This counts the notes that are on a letter or its subjects when you confirm. A skipped letter keeps "
+            "blocking its stream. Identical calls without a note are still sent."
         ),
         required=False,
     )

@@ -275,3 +275,36 @@ def test_notes_are_read_without_scanning_the_subjects_of_other_letters():
 
     assert "Seq Scan on deadletters_subjects" not in plan
     assert "Filter: (subject_key =" not in plan
+
+
+@pytest.mark.parametrize("headers", [{}, HTMX])
+@pytest.mark.parametrize(("choice", "status"), [({}, RecoveryStatus.PENDING), ({"hold": "on"}, RecoveryStatus.HELD)])
+def test_note_form_holds_the_letter_on_request(page, headers, choice, status):
+    letter = create_letter()
+    form = select_one(page.get(letter.get_absolute_url()), "#notes form:has([name=hold])")
+
+    page.post(form["action"], {"text": "Paid by phone", **choice}, headers=headers)
+
+    letter.refresh_from_db()
+    assert letter.recovery_status == status
+    assert letter.notes.count() == 1
+
+
+def test_invalid_note_holds_nothing(page):
+    letter = create_letter()
+
+    response = page.post(get_url("letter_add_note"), {"text": " ", "hold": "on"})
+
+    letter.refresh_from_db()
+    assert response.status_code == 422
+    assert letter.recovery_status == RecoveryStatus.PENDING
+
+
+def test_note_is_kept_if_it_is_too_late_to_hold_the_letter(page):
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
+
+    response = page.post(get_url("letter_add_note"), {"text": "Paid by phone", "hold": "on"}, follow=True)
+
+    assert letter.notes.count() == 1
+    assert "not held" in response.text
+    assert not select(response, "#notes [name=hold]")
