@@ -56,16 +56,12 @@ def describe_news(incident: Incident, group: FailureGroup | None, progress: Prog
         lines += _recall_earlier_letters(incident, progress)
     if not waits or incident.overdue_tasks:
         lines[:0] = dict.fromkeys(_explain(progress.automatic_waits or progress.other_waits, limit=MAX_NAMES).values())
-    sentences = _explain(waits, limit=MAX_TASKS)
-    for task in incident.overdue_tasks:
-        if mask_text(task) in sentences:
-            sentences[mask_text(task)] = _describe_overdue(incident, calls[task])
     failing_since = min(progress.failing_since.values(), default=None)
     finished = progress.counts[RECOVERED] + progress.counts[DUPLICATE]
     return Finding(
         key=_get_key(incident),
         action=_get_action(progress),
-        waits=sentences,
+        waits=_explain_calls(incident, waits),
         summary=f"{_get_label(incident, news)}: {error}",
         detail="\n".join(lines),
         sample=shown.sample_message if shown else "",
@@ -88,11 +84,18 @@ def _get_key(incident: Incident) -> str:
     return f"incident-{incident.pk}"
 
 
-def _describe_overdue(incident: Incident, wait: Wait) -> str:
-    sentence = OVERDUE.format(minutes=incident.rule.outage_minutes)
-    if wait.decision.decision is Decision.RECOVERY_PAUSED:
-        return f"{sentence} Recovery is paused."
-    return f"{sentence} Automatic recovery continues."
+def _explain_calls(incident: Incident, waits: Mapping[str, Wait]) -> dict[str, str]:
+    """Return, by masked task, why each of the waits needs attention."""
+    sentences = _explain(waits, limit=MAX_TASKS)
+    overdue = OVERDUE.format(minutes=incident.rule.outage_minutes)
+    for task, wait in list(waits.items())[:MAX_TASKS]:
+        if task not in incident.overdue_tasks:
+            continue
+        if wait.decision.decision is Decision.RECOVERY_PAUSED:
+            sentences[mask_text(task)] = f"{overdue} Recovery is paused."
+        else:
+            sentences[mask_text(task)] = f"{overdue} Automatic recovery continues."
+    return sentences
 
 
 def _get_action(progress: Progress) -> str:
