@@ -21,6 +21,7 @@ MAX_ENVIRONMENT_LENGTH = 40
 MAX_PATHS = 100
 MAX_PROXIES = 10
 MAX_RETENTION_DAYS = 36_500
+MAX_DEPLOY_RETRY_DAYS = 36_500
 MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
@@ -61,6 +62,9 @@ class Conf:
     observation_seconds: float = 120
     """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
 
+    deploy_retry_days: int | None = 7
+    """How long deploys retry a message after it first became a dead letter. None removes the limit."""
+
     retention_days: Mapping[str, int] = field(default_factory=dict)
     """Days to keep closed letters, for any of CLOSED_STATUSES. A status that is not listed is kept."""
 
@@ -100,6 +104,7 @@ class Conf:
             raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
         _check_environment(self.environment)
         _check_alert_channels(self.alert_channels, self.base_url)
+        _check_deploy_retry_days(self.deploy_retry_days)
         _check_retention(self.retention_days, self.retention_storage)
         if not (isinstance(self.erasure_keys, list | tuple) and all(map(_is_key, self.erasure_keys))):
             raise InvalidSetting("ERASURE_KEYS", MASK, f"a list of strings of at least {MIN_TOKEN_LENGTH} characters")
@@ -143,6 +148,12 @@ def _check_alert_channels(channels: object, base_url: object) -> None:
         raise InvalidSetting("ALERT_CHANNELS", list(channels), "empty unless the alerts extra is installed")
     if (channels or base_url) and not re.fullmatch(r"https?://[^/\s]+/?", str(base_url)):
         raise InvalidSetting("BASE_URL", base_url, "the dashboard's scheme and host, such as https://shop.example")
+
+
+def _check_deploy_retry_days(days: object) -> None:
+    if days is not None and not (type(days) is int and 1 <= days <= MAX_DEPLOY_RETRY_DAYS):
+        expected = f"a whole number of days from 1 to {MAX_DEPLOY_RETRY_DAYS:,}, or None for no limit"
+        raise InvalidSetting("DEPLOY_RETRY_DAYS", days, expected)
 
 
 def _check_retention(periods: object, storage: object) -> None:

@@ -23,6 +23,8 @@ MAX_RETRY_DELAY = timedelta(days=31)
 """How far one report of a retry can postpone that timeout."""
 MAX_HANDLER_RECOVERIES = 3
 """The limit for a letter that had no handler. A worker may keep appearing and disappearing."""
+MAX_BUILD_CANARIES = 20
+"""The most letters of one group that the retry after a deploy sends without a success."""
 MAX_DELAY = timedelta(hours=2)
 """The delay between two automatic sends of a letter doubles up to this, unless the first delay is longer."""
 CANARY_INTERVAL = timedelta(minutes=1)

@@ -602,7 +602,8 @@ class Occurrence(models.Model):
 
     Attributes:
         is_recovery_counted: The recovery has used one of those that the letter's policy allows.
-        recovery_policy_id: That policy, which may since have been deleted.
+        recovery_policy_id: The policy that sent the recovery, on its schedule or after a deploy. It may have been
+            deleted since.
         import_key: For an imported failure, the hash by which a repeated import recognises it.
         replaced_fingerprint: That of a broker's error which a worker's has replaced. Its group's legal holds apply.
     """

@@ -35,6 +35,7 @@ class DeployRetry(models.TextChoices):
     OFF = "off", gettext_lazy("No retry after a deploy")
     ON = "on", gettext_lazy("One retry after each deploy")
     NO_BUILD = "no_build", gettext_lazy("No retry after a deploy, because no build is named")
+    TOO_OLD = "too_old", gettext_lazy("No retry after a deploy, because the letter is too old")
 
 
 class RecoveryPolicy(models.Model):
@@ -343,9 +344,14 @@ class RecoveryRun(models.Model):
         return self.has_gate
 
     @property
+    def is_build_retry(self) -> bool:
+        """True for the run that retries the letters of one group after a deploy or a rollback."""
+        return self.kind == RunKind.BUILD_RETRY
+
+    @property
     def is_automatic(self) -> bool:
         """True if no person has asked for the run, so that it follows the recovery schedule."""
-        return self.is_by_policy or self.kind == RunKind.BUILD_RETRY
+        return self.is_by_policy or self.is_build_retry
 
     @property
     def offers_policy(self) -> bool:

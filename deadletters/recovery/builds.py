@@ -5,8 +5,8 @@ deployment cannot be told from builds that are named after their pods. This modu
 `Generation.deployed_at`, and everything that waits for a build reads it.
 
 Any other build may be free of an error, including an older one. So each check gives the groups that have eligible
-letters a *build retry* on the deployed build, with a canary. `build_retries.sql` defines which letters are eligible.
-A build without a name retries nothing.
+letters a *build retry* on the deployed build. `build_retries.sql` defines which letters are eligible, and `window`
+decides when the retry stops. A build without a name retries nothing.
 """
 
 import json
@@ -25,6 +25,7 @@ from deadletters.audit.log import Actor
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters.selection import BuildRetry
 from deadletters.base.timeouts import is_timeout
+from deadletters.conf import conf
 from deadletters.connectors import refusals
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
@@ -210,7 +211,7 @@ def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str) -> 
         delay = min((existing + started) * STAGGER_SECONDS, MAX_STAGGER_SECONDS)
         run_id = services.start_automatic(
             kind=RunKind.BUILD_RETRY,
-            scope=BuildRetry(group_id=group_id, build=build, source=source),
+            scope=BuildRetry(group_id=group_id, build=build, source=source, max_age_days=conf().deploy_retry_days),
             plan=Plan(),
             by=Actor(name=f"build {build}"),
             group_id=group_id,

@@ -23,7 +23,7 @@ from deadletters.lifecycle.policies.apply import try_share_policies
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.lifecycle.transitions import cancel_recoveries
-from deadletters.models import RecoveryRun, RunKind, RunState
+from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
 from deadletters.recovery import duplicates, gate, patching, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
@@ -165,9 +165,9 @@ def _get_plan(run: RecoveryRun) -> Plan | None:
 def _start(run: RecoveryRun, plan: Plan) -> None:
     if plan.duplicates == Duplicates.NEWEST:
         duplicates.skip_older(run, plan)
-    elif run.kind == RunKind.BUILD_RETRY:
+    elif run.is_build_retry:
         duplicates.skip_older_periodic(run)
-    store.mark_canaries(run.pk, plan.canary)
+    store.mark_canaries(run, plan.canary)
     store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
 
 

@@ -12,7 +12,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.contents.payloads.letters import PARAMETERS
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.models import DeadLetter, Decision, Disposition, ItemState, RecoveryRun, RecoveryStatus
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
@@ -123,7 +123,7 @@ def close_older(run: RecoveryRun) -> int | None:
     closed: defaultdict[UUID, list[UUID]] = defaultdict(list)
     entries = []
     params = {"items": list(set(item_ids) - different), "include_held": False, "confirmed_at": run.confirmed_at}
-    if run.kind == RunKind.BUILD_RETRY:  # Its letters had no hold but that of their limit when it selected them.
+    if run.is_build_retry:  # Its letters had no hold but that of their limit when it selected them.
         params |= {"include_held": True, "confirmed_at": run.created_at}
     for letter_id, reason in fetch_all(_DECIDE_SQL, params):
         if reason == ItemReason.DUPLICATE_CLOSED:

@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.base.exceptions import field_error
+from deadletters.lifecycle.rules import MAX_BUILD_CANARIES
 from deadletters.models import RecoveryRun
 from deadletters.recovery.progress import format_duration
 
@@ -153,6 +154,14 @@ class Plan:
             parts.append(_("no automatic stop"))
         parts.append(_("time out after %(duration)s") % {"duration": format_duration(self.deadline_seconds)})
         return ", ".join(parts + self._describe_letter_options())
+
+    def describe_build_retry(self) -> str:
+        """Return translated sentences that say when a build retry with this plan stops. See `window`."""
+        text = _(
+            "The run sends canaries until one succeeds, and stops if the first %(canaries)s all fail. After a success, "
+            "it stops if %(failures)s of the remaining letters fail and the failure rate reaches %(rate)s."
+        )
+        return text % {"canaries": MAX_BUILD_CANARIES, "failures": self.stop_failures, "rate": f"{self.stop_share:.0%}"}
 
     def _describe_letter_options(self) -> list[str]:
         """Describe the options for special letters, such as identical calls and held letters."""

@@ -8,6 +8,7 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
 from deadletters.base.labels import format_time_unit, get_label
+from deadletters.lifecycle.rules import MAX_BUILD_CANARIES
 from deadletters.models import ItemState, RecoveryRun, RunState
 
 DISPLAY_ORDER = (
@@ -48,6 +49,8 @@ class Progress:
     @classmethod
     def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
         state = "starting" if run.state == RunState.READY and run.starts_at else run.state
+        if run.is_build_retry and canary:
+            canary = MAX_BUILD_CANARIES
         return cls(
             state=state,
             counts=counts,

@@ -34,7 +34,7 @@ MAX_WARNINGS = 100
 _INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
-           l.queue_position, l.source_table, l.call_id,
+           l.queue_position, l.source_table, l.call_id, l.recoveries_total,
            -- An imported letter has no queue position, and failing again must not move it behind later ones.
            -- Among letters of the same time, the ids are in the order of the import.
            CASE WHEN l.origin IS NOT NULL THEN l.first_dead_lettered_at ELSE l.dead_lettered_at END AS dead_lettered_at,
@@ -58,9 +58,9 @@ WITH letters AS MATERIALIZED (
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
      LIMIT %s
 ), numbered AS (
-    SELECT *,
-           %s + row_number() OVER (ORDER BY eta NULLS FIRST, queue_position, dead_lettered_at, dead_letter_id) AS number
-      FROM letters
+    SELECT *, %s + row_number() OVER (
+           ORDER BY eta NULLS FIRST, turn, queue_position, dead_lettered_at, dead_letter_id) AS number
+      FROM (SELECT *, {{turn}} AS turn FROM letters) with_turns
 ), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
@@ -76,6 +76,13 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
 SELECT count(*), array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS DISTINCT FROM 'not_permitted')
   FROM letters
 """  # noqa: S608 - built from constants
+
+# A build retry first sends the letters that have had the fewest recoveries, so that letters which can never succeed do
+# not use up its canaries after every deploy. The running maximum keeps a letter behind the earlier ones of its stream.
+_BUILD_RETRY_TURN_SQL = """
+max(recoveries_total) OVER (
+    PARTITION BY coalesce(stream_id, dead_letter_id) ORDER BY queue_position, dead_lettered_at, dead_letter_id)
+"""
 
 # Letters that were selected by id but have been deleted are reported as skipped.
 _INSERT_MISSING_SQL = """
@@ -201,7 +208,7 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
     params = [param for _, query_params in queries for param in query_params]
     count, sources = fetch_all(
-        _INSERT_ITEMS_SQL.format(selection=selection),
+        _INSERT_ITEMS_SQL.format(selection=selection, turn=_BUILD_RETRY_TURN_SQL if run.is_build_retry else "0"),
         [run.sources, run.destination, *params, run.destination, MAX_ITEMS + 1, after, run.pk],
     )[0]
     if isinstance(scope, Letters):

@@ -44,7 +44,8 @@ WITH waiting AS (
       FROM deadletters_recovery_items
      WHERE run_id = %(run)s AND state = 'waiting' AND (delayed_until > now()) IS NOT TRUE
 ), ranked AS (
-    SELECT i.item_id, may_not_return, row_number() OVER (
+    SELECT i.item_id, may_not_return, %(is_build_retry)s AND l.recoveries_total > 0 AND NOT may_not_return AS goes_last,
+           row_number() OVER (
            PARTITION BY CASE WHEN NOT ({KEEPS_ORDER_SQL}) THEN l.message_type END,
                         l.destination, l.perspective_name, may_not_return
            ORDER BY i.position) AS rank
@@ -54,7 +55,8 @@ WITH waiting AS (
      WHERE i.is_first
 )
 UPDATE deadletters_recovery_items SET is_canary = true
- WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, may_not_return DESC, item_id LIMIT %(count)s))
+ WHERE item_id = ANY (ARRAY(
+       SELECT item_id FROM ranked ORDER BY goes_last, rank, may_not_return DESC, item_id LIMIT %(count)s))
 """  # noqa: S608 - built from constants
 
 # An outcome is unknown after a timeout, or after a refusal whose token shows that the message may have been published.
@@ -125,14 +127,21 @@ def end_run(run_id: UUID, state: RunState) -> None:
     update_run(run_id, state=state, finished_at=Now(), patch="", warnings=[], pause_reason="")
 
 
-def mark_canaries(run_id: UUID, count: int) -> None:
+def mark_canaries(run: RecoveryRun, count: int) -> None:
     """Choose the items to send first: the oldest of each type and target, but only the first of a stream or call.
 
     In a destination that keeps the order, no type may overtake another, so its oldest letters are chosen.
     Letters that may not return get a canary of their own, so that other canaries do not pass for them.
+    A build retry prefers letters that have never been retried, whatever their type.
     """
     if count:
-        execute(_MARK_CANARIES_SQL, {"run": run_id, "count": count, "ordered_sources": list_ordered_sources()})
+        params = {
+            "run": run.pk,
+            "count": count,
+            "is_build_retry": run.is_build_retry,
+            "ordered_sources": list_ordered_sources(),
+        }
+        execute(_MARK_CANARIES_SQL, params)
 
 
 def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
@@ -220,7 +229,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
         destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
-    build = run.generation if run.kind == RunKind.BUILD_RETRY else None
+    build = run.generation if run.is_build_retry else None
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
     counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))

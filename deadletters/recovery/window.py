@@ -5,6 +5,10 @@ letters before the stop rule applies. A letter that was lost, for example with a
 until it times out. But a lost letter looks like one whose consumer is slow or down. So a run with a full window sends
 single extra letters, at doubling intervals. If one gets an outcome, the letters that it overtook leave the window.
 A letter that is not due yet is not lost, so these intervals start when it is due.
+
+A *build retry* judges its canaries differently from an operator's run. Nobody has chosen its letters, so some of them
+may never succeed, and nobody is watching to start it again. It therefore replaces failed canaries until one succeeds,
+or until `MAX_BUILD_CANARIES` have failed. The plan's stop rule applies to the failures of the letters that follow.
 """
 
 import math
@@ -16,6 +20,7 @@ from typing import Self
 from django.db.models import Count, Max, Min, Q
 from django.db.models.functions import Coalesce
 
+from deadletters.lifecycle.rules import MAX_BUILD_CANARIES
 from deadletters.models import ItemState, RecoveryRun
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
@@ -43,7 +48,8 @@ SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
          CROSS JOIN LATERAL (
                SELECT (%(is_in_canary)s OR delayed_until IS NULL OR is_retrying) AS keeps_place,
                       (%(opened_at)s::timestamptz IS NULL OR sent_at >= %(opened_at)s) AS is_recent,
-                      (state = 'timed_out' AND reason IN ('wait_ended', 'claim_lost')) AS is_excused) facts
+                      (state = 'timed_out' AND reason IN ('wait_ended', 'claim_lost')
+                       OR is_canary AND %(excuses_canaries)s) AS is_excused) facts
          WHERE run_id = %(run)s AND state IN ('sent', 'timed_out', 'failed_again', 'failed_differently')) totals
  CROSS JOIN (
        SELECT count(*) FROM (
@@ -70,6 +76,7 @@ class ItemCounts:
         succeeded: Recovered and redelivered items that were sent since the run's `opened_at`, counted as far as the
             window and the stop rule depend on them.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
+            The failed canaries of a build retry no longer count once the run has passed its canary.
         lost: Items whose claim was lost. They have neither succeeded nor failed.
         overtaken: Overdue items in flight, if an item that was sent later has an outcome.
         extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
@@ -93,12 +100,15 @@ class ItemCounts:
         params = {
             "run": run.pk,
             "is_in_canary": plan.is_in_canary(run),
+            "excuses_canaries": run.is_build_retry and run.has_passed_canary,
             "opened_at": run.opened_at,
             "max_waiting": plan.in_flight,
             "max_succeeded": plan.get_success_limit(),
             "successes_per_failure": plan.get_successes_per_failure(),
         }
         counts = cls(**fetch_all(_COUNTS_SQL, params)[0]._asdict())
+        if _awaits_first_success(run, plan) and counts.failed + counts.in_flight >= MAX_BUILD_CANARIES:
+            return counts  # No extra letter may be sent.
         # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
         if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
             counts._count_overdue(run, plan)
@@ -129,7 +139,10 @@ class ItemCounts:
 
     def get_stop_reason(self, run: RecoveryRun, plan: Plan) -> StopReason | None:
         """Return why the run must stop, or None if it may continue."""
-        if plan.should_stop(failed=self.failed, completed=self.completed, is_canary=self.ends_canary(run, plan)):
+        if _awaits_first_success(run, plan):
+            if self.failed >= MAX_BUILD_CANARIES and not self.succeeded:
+                return StopReason.CANARY_FAILED
+        elif plan.should_stop(failed=self.failed, completed=self.completed, is_canary=self.ends_canary(run, plan)):
             return StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
         return StopReason.CLAIMS_LOST if self._keeps_losing_claims(run, plan) else None
 
@@ -151,14 +164,26 @@ class ItemCounts:
 
     def ends_canary(self, run: RecoveryRun, plan: Plan) -> bool:
         """Return True if the run is in its canary, and has the outcomes by which to judge it."""
+        if _awaits_first_success(run, plan):
+            return self.succeeded > 0
         return plan.is_in_canary(run) and (self.completed >= plan.canary or not (self.waiting or self.in_flight))
 
     def get_window(self, run: RecoveryRun, plan: Plan) -> int:
-        """Return the size of the window. A canary's place is not given to another letter once it has an outcome."""
+        """Return the size of the window. Only a build retry gives a completed canary's place to another letter."""
+        if _awaits_first_success(run, plan):
+            return plan.canary
         return plan.canary - self.completed if plan.is_in_canary(run) else plan.get_window(self.succeeded)
 
     def get_capacity(self, run: RecoveryRun, plan: Plan) -> int:
         """Return how many more items may be sent. The plan's in-flight limit also counts extra and overtaken items."""
         if self.ends_canary(run, plan):
             return 0
-        return min(self.get_window(run, plan) + self.extra + self.overtaken, plan.in_flight) - self.in_flight
+        max_in_flight = min(self.get_window(run, plan) + self.extra + self.overtaken, plan.in_flight)
+        if _awaits_first_success(run, plan):
+            max_in_flight = min(max_in_flight, MAX_BUILD_CANARIES - self.failed)
+        return max_in_flight - self.in_flight
+
+
+def _awaits_first_success(run: RecoveryRun, plan: Plan) -> bool:
+    """Return True for a build retry that has not yet passed its canary."""
+    return run.is_build_retry and plan.is_in_canary(run)

@@ -230,8 +230,13 @@ if ARCHIVE_DIR:
         "OPTIONS": {"location": ARCHIVE_DIR, "file_permissions_mode": 0o600},
     }
 
+_deploy_retry_days = None
+if env.text("DEADLETTERS_DEPLOY_RETRY_DAYS").lower() != "none":
+    _deploy_retry_days = env.number("DEADLETTERS_DEPLOY_RETRY_DAYS", default=7, minimum=1, maximum=36_500)
+
 DEADLETTERS: dict[str, Any] = {
     "ENVIRONMENT": env.text("DEADLETTERS_ENVIRONMENT"),
+    "DEPLOY_RETRY_DAYS": _deploy_retry_days,
     "RETENTION_DAYS": {
         status: int(days) if days.isdecimal() else days  # The system check reports an invalid value.
         for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))

@@ -95,6 +95,11 @@ def create_letter(
     return letter
 
 
+def create_recent_letter(**fields: Any) -> DeadLetter:
+    """Create a letter that failed yesterday, so that a deploy can still retry it. See `create_letter`."""
+    return create_letter(**{"dead_lettered_at": datetime.now(UTC) - timedelta(days=1), **fields})
+
+
 def _store_bodies(letter_id: UUID, payload: str, metadata: str) -> None:
     with connection.cursor() as cursor:
         cursor.execute(

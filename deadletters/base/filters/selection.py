@@ -65,16 +65,20 @@ class Matching:
 class BuildRetry:
     """The letters of a group that are eligible for one automatic retry on a newly deployed build.
 
-    `source` is that of the build's `Generation`.
+    `source` is that of the build's `Generation`. `max_age_days` is the setting `DEPLOY_RETRY_DAYS` at the time of the
+    deploy. The run stores it because the SQL functions, which check each letter again, cannot read settings.
     """
 
     group_id: UUID
     build: str
     source: str = ""
+    max_age_days: int | None = None
 
     def as_json(self) -> dict[str, Any]:
-        source = {"source": self.source} if self.source else {}
-        return {"build_retry": {"group": str(self.group_id), "build": self.build, **source}}
+        values = {"group": str(self.group_id), "build": self.build, "max_age_days": self.max_age_days}
+        if self.source:
+            values["source"] = self.source
+        return {"build_retry": values}
 
     def describe(self) -> str:
         return _("Group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
@@ -89,14 +93,20 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
     Raises:
         ValidationError: The data is malformed, or contains a filter that is no longer valid.
     """
-    with suppress(ValueError):  # A malformed UUID.
+    with suppress(ValueError):  # A malformed UUID or number.
         match data:
             case {"letters": [*ids]}:
                 return Letters(ids=[UUID(str(letter_id)) for letter_id in ids])
             case {"filter": {**params}}:
                 return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in params.items()}))
             case {"build_retry": {"group": group_id, "build": build, **rest}}:
-                return BuildRetry(group_id=UUID(str(group_id)), build=str(build), source=str(rest.get("source", "")))
+                days = rest.get("max_age_days")
+                return BuildRetry(
+                    group_id=UUID(str(group_id)),
+                    build=str(build),
+                    source=str(rest.get("source", "")),
+                    max_age_days=None if days is None else int(str(days)),
+                )
     raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
 
 

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from django.forms.models import model_to_dict
 
+from deadletters.conf import conf
 from deadletters.lifecycle.rules import MAX_DELAY, MAX_WAIT
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, Decision, DecisionKind, RecoveryPolicy
@@ -101,13 +102,14 @@ def decide(
     sql = """
         SELECT d.dead_letter_id, d.decision, d.may_send, d.run_id, d.next_recovery_at, e.*,
                (SELECT name FROM deadletters_recovery_policies WHERE id = e.policy_id) AS policy_name
-          FROM deadletters_decide(%s::uuid[], %s, %s, %s, %s) d, jsonb_to_record(d.explanation) AS e(
+          FROM deadletters_decide(%s::uuid[], %s, %s, %s, p_max_age_days => %s, p_is_enabled => %s) d,
+               jsonb_to_record(d.explanation) AS e(
                kind text, waits_until timestamptz, deploy_retry text, hold_reason text, policy_id bigint,
                max_recoveries integer, sends_left integer, due_since timestamptz)
          WHERE d.decision IS NOT NULL
     """
     policies_json = None if policies is None else serialize_policies(policies)
-    arguments = [uuid_array(ids), now, reschedule, policies_json]
+    arguments = [uuid_array(ids), now, reschedule, policies_json, conf().deploy_retry_days]
     rows = fetch_all(sql, [*arguments, True])
     # The schedule is rarely disabled, and most letters do not depend on it.
     if policies is None and any(row.decision in _BY_SCHEDULE for row in rows) and not is_recovery_enabled():

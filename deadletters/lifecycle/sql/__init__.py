@@ -26,6 +26,7 @@ from deadletters.models.letters import QUEUE_POSITION_SQL, WAIT_KEY_SQL, LetterF
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.outcomes import OUTAGE_REASONS
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, PerspectiveEvent
 from queues.sql import CONSTANTS as QUEUE_CONSTANTS
@@ -122,6 +123,7 @@ CONSTANTS = {
     "max_handler_recoveries": str(rules.MAX_HANDLER_RECOVERIES),
     "max_delay_seconds": f"{rules.MAX_DELAY.total_seconds():g}",
     "max_wait": f"interval '{rules.MAX_WAIT.total_seconds():g} seconds'",
+    "outage_reasons": _render_values(OUTAGE_REASONS),
     "ordinary_causes": _render_values(rules.ORDINARY_CAUSES),
     "decision_kinds": f"{_render_values([json.dumps({each: each.kind for each in Decision})])}::jsonb",
     "item_transitions": f"ARRAY[{_render_values(_ITEM_TRANSITIONS)}]",

@@ -102,7 +102,7 @@ class PolicyForm(_ModelForm):
             "max_recoveries": _("The most times that a letter is sent. It is then held for a person."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
             "retries_after_deploy": _(
-                "Each deploy or rollback sends a letter once more, unless it has already failed on that build."
+                "A deploy or a rollback sends a letter again, at most once for each build."
                 " The mode and the limit do not affect this. For Celery, choose the source."
             ),
         }

@@ -13,6 +13,7 @@ from django.utils.translation import ngettext
 
 from deadletters.base.display.sections import load_section
 from deadletters.base.labels import display_name
+from deadletters.conf import conf
 from deadletters.lifecycle.policies.decisions import choose_policies
 from deadletters.lifecycle.policies.simulate import (
     MAX_COUNTED,
@@ -152,11 +153,17 @@ class Preview:
         if retry is DeployRetry.NO_BUILD:
             return _("No build is named, so a deploy sends no letter until the workers name their builds.")
         if self.policy.source:
-            return _("Each deploy or rollback sends a letter once, unless it has failed or been retried on that build.")
-        return _(
-            "In the built-in queues, each deploy or rollback sends a letter once, unless it has failed or been retried"
-            " on that build."
-        )
+            text = _("A deploy or a rollback sends a letter at most once for each build.")
+        else:
+            text = _("In the built-in queues, a deploy or a rollback sends a letter at most once for each build.")
+        if days := conf().deploy_retry_days:
+            age_limit = ngettext(
+                "These retries end when the letter is %(days)s day old.",
+                "These retries end when the letter is %(days)s days old.",
+                days,
+            )
+            text += " " + age_limit % {"days": days}
+        return text
 
     def _describe_schedule(self) -> Iterator[str]:
         policy = self.policy
@@ -266,8 +273,8 @@ def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPo
         ids = exclude_masked_types(ids)
     if ids or len(after) == MAX_COUNTED:
         yield ngettext(
-            "%(count)s letter has not failed on the running build, and is retried at once.",
-            "%(count)s letters have not failed on the running build, and are retried at once.",
+            "%(count)s letter is retried at once on the running build.",
+            "%(count)s letters are retried at once on the running build.",
             len(ids),
         ) % {"count": f"{len(ids):,}{'+' if len(after) == MAX_COUNTED else ''}"}
 

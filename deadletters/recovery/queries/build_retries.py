@@ -8,18 +8,21 @@ from uuid import UUID
 from django.db.models import Count, QuerySet
 from django.db.models.expressions import RawSQL
 
+from deadletters.conf import conf
 from deadletters.lifecycle.policies.decisions import serialize_policies
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryPolicy, RecoveryRun, RunKind
 from deadletters.models.recovery import DeployRetry
 from deadletters.triage.groups.queries.sources import get_builds
-from queues.conf import UNVERSIONED, conf
+from queues.conf import UNVERSIONED
+from queues.conf import conf as queues_conf
 from queues.core.sources import SOURCES
 from queues.db import fetch_all
 
 
 def build_retry_letters(group_id: UUID, build: str, source: str = "") -> QuerySet[DeadLetter]:
     """Return the letters of a group that are eligible for a retry on a build of a source or of the project."""
-    eligible = RawSQL("SELECT * FROM deadletters_build_retry_letters(%s, %s, %s, now())", [group_id, build, source])
+    params = [group_id, build, source, conf().deploy_retry_days]
+    eligible = RawSQL("SELECT * FROM deadletters_build_retry_letters(%s, %s, %s, %s, now())", params)
     return DeadLetter.objects.filter(dead_letter_id__in=eligible)
 
 
@@ -27,8 +30,8 @@ def build_retry_groups(
     build: str, after: UUID | None, limit: int, source: str = ""
 ) -> tuple[Sequence[UUID], UUID | None]:
     """Scan `limit` groups in id order. Return those that need a build retry, and the next `after` (None at the end)."""
-    sql = "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s, %s)"
-    rows = fetch_all(sql, [build, source, after or UUID(int=0), limit])
+    sql = "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s, %s, %s)"
+    rows = fetch_all(sql, [build, source, conf().deploy_retry_days, after or UUID(int=0), limit])
     return [group_id for group_id, is_due in rows if is_due], (rows[-1].group_id if len(rows) == limit else None)
 
 
@@ -40,21 +43,28 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
                  WHERE deployed_at IS NOT NULL AND build <> %(unversioned)s
                    AND NOT deadletters_is_replaced(build, source)) b
          CROSS JOIN LATERAL (
-               SELECT * FROM deadletters_build_retry_candidates(b.build, b.source, now(), %(policies)s::jsonb)
+               SELECT * FROM deadletters_build_retry_candidates(
+                      b.build, b.source, %(max_age_days)s, now(), %(policies)s::jsonb)
                 LIMIT %(limit)s) c
          CROSS JOIN LATERAL (SELECT deadletters_get_facts(l) AS facts FROM wh_dead_letters l
                               WHERE l.dead_letter_id = c.dead_letter_id LIMIT 1) letter
          CROSS JOIN LATERAL deadletters_evaluate_policy(letter.facts, %(policies)s::jsonb) p
          LIMIT %(limit)s
     """
-    rows = fetch_all(sql, {"policies": serialize_policies(policies), "unversioned": UNVERSIONED, "limit": limit})
+    params = {
+        "policies": serialize_policies(policies),
+        "unversioned": UNVERSIONED,
+        "max_age_days": conf().deploy_retry_days,
+        "limit": limit,
+    }
+    rows = fetch_all(sql, params)
     return {row.dead_letter_id: row.policy_id for row in rows}
 
 
 def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
     """Return whether a deploy sends the letters of each policy, judging by the latest build of its source."""
     latest = Generation.objects.order_by("source", "-last_seen_at").distinct("source")
-    builds = {"": conf().generation, **dict(latest.values_list("source", "build"))}
+    builds = {"": queues_conf().generation, **dict(latest.values_list("source", "build"))}
 
     def get_retry(policy: RecoveryPolicy) -> DeployRetry:
         if not policy.retries_after_deploy:

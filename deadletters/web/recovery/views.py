@@ -30,7 +30,7 @@ from deadletters.base.filters.selection import Matching, get_scope_fingerprint, 
 from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.payloads.patches import Patch
 from deadletters.lifecycle.transitions import Cancellation
-from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryRun, RunKind, RunState
+from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryRun, RunState
 from deadletters.recovery import patching, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
@@ -294,7 +294,7 @@ def _get_status(run: RecoveryRun) -> dict[str, Any]:
     plan, counts = runs.get_plan(run), runs.count_items(run.pk)
     progress = Progress.for_run(run, counts, canary=plan.canary if plan else 0)
     is_build_missing = (
-        run.kind == RunKind.BUILD_RETRY
+        run.is_build_retry
         and not run.generation_source
         and progress.waiting + progress.in_flight > 0
         and all(build.name != run.generation for build in heartbeat.get_live_builds())

@@ -16,7 +16,7 @@ from queues.core.outcomes import FailureReason
 from queues.db import execute
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
-from tests.support.factories import create_letter
+from tests.support.factories import create_recent_letter
 from tests.support.failing_tasks import get_decision
 from tests.support.scheduling import refreshed
 from tests.support.waiting import MINUTE, create_policy
@@ -101,7 +101,7 @@ def test_policy_for_transport_exceptions_still_covers_a_refused_connection(is_de
 
     migrate()
 
-    decision = get_decision(create_letter(failure_reason=FailureReason.TRANSPORT_NOT_READY))
+    decision = get_decision(create_recent_letter(failure_reason=FailureReason.TRANSPORT_NOT_READY))
     assert decision.policy_name.endswith("(not served)")
     assert decision.max_recoveries is None
     assert decision.deploy_retry is DeployRetry.OFF
@@ -112,8 +112,8 @@ def test_edited_catch_all_gains_no_letters():
 
     migrate()
 
-    assert get_decision(create_letter()).max_recoveries == 5
-    assert get_decision(create_letter(failure_reason=FailureReason.VALIDATION_ERROR)).decision is Decision.MANUAL
+    assert get_decision(create_recent_letter()).max_recoveries == 5
+    assert get_decision(create_recent_letter(failure_reason=FailureReason.VALIDATION_ERROR)).decision is Decision.MANUAL
 
 
 def test_deleted_catch_all_still_exempts_only_its_letters():
@@ -121,14 +121,16 @@ def test_deleted_catch_all_still_exempts_only_its_letters():
 
     migrate()
 
-    assert get_decision(create_letter()).deploy_retry is DeployRetry.OFF
-    assert get_decision(create_letter(failure_reason=FailureReason.VALIDATION_ERROR)).deploy_retry is DeployRetry.ON
+    assert get_decision(create_recent_letter()).deploy_retry is DeployRetry.OFF
+    assert (
+        get_decision(create_recent_letter(failure_reason=FailureReason.VALIDATION_ERROR)).deploy_retry is DeployRetry.ON
+    )
 
 
 def test_open_letters_follow_their_new_policies():
     now = timezone.now()
     times = {"dead_lettered_at": now, "next_recovery_at": now + 30 * MINUTE}
-    bug, outage = create_letter(**times), create_letter(**times, **THROTTLED)
+    bug, outage = create_recent_letter(**times), create_recent_letter(**times, **THROTTLED)
 
     migrate()
 
@@ -139,11 +141,11 @@ def test_open_letters_follow_their_new_policies():
 def test_letters_that_were_left_alone_are_not_scheduled():
     later = {"next_recovery_at": timezone.now() + MINUTE, "recovery_attempts": 3}
     create_policy(message_type="my_shop.*")
-    own = create_letter(message_type="my_shop.Pay", **THROTTLED, **later)
+    own = create_recent_letter(message_type="my_shop.Pay", **THROTTLED, **later)
     letters = [
-        create_letter(**THROTTLED, status=RecoveryStatus.HELD, hold_reason="exhausted", recovery_attempts=3),
-        create_letter(**THROTTLED, **later),
-        create_letter(**THROTTLED, next_recovery_at=None),
+        create_recent_letter(**THROTTLED, status=RecoveryStatus.HELD, hold_reason="exhausted", recovery_attempts=3),
+        create_recent_letter(**THROTTLED, **later),
+        create_recent_letter(**THROTTLED, next_recovery_at=None),
     ]
 
     migrate()
@@ -154,7 +156,7 @@ def test_letters_that_were_left_alone_are_not_scheduled():
 
 @pytest.mark.parametrize(("have_retries_ended", "runs"), [(True, 0), (False, 1)])
 def test_running_build_retries_only_what_it_would_have_before(have_retries_ended, runs):
-    create_letter(generation="1.1")
+    create_recent_letter(generation="1.1")
     report_worker("shop", generation="1.0", types=["shop.PlaceOrder"], perspectives={})
     Generation.objects.create(service="shop", build="1.0")
     if have_retries_ended:

@@ -183,7 +183,7 @@ def test_build_retry_waits_for_its_canary(errors, deploy):
 
 
 def test_failed_canary_marks_the_group_regressed(errors, deploy):
-    dead_letter_messages(20)
+    dead_letter_messages(25)
     rollup.roll_up()
     FailureGroup.objects.update(state="fixed", fixed_in_generation=NEW)
 
@@ -193,11 +193,11 @@ def test_failed_canary_marks_the_group_regressed(errors, deploy):
 
     assert RecoveryRun.objects.get().state == RunState.STOPPED
     failure_counts = sorted(DeadLetter.objects.values_list("occurrence_count", flat=True))
-    assert failure_counts == [1] * 15 + [2] * 5
-    assert letter_statuses() == [RecoveryStatus.PENDING] * 20
+    assert failure_counts == [1] * 5 + [2] * 20
+    assert letter_statuses() == [RecoveryStatus.PENDING] * 25
     assert FailureGroup.objects.get().state == "regressed"
     item_states = sorted(RecoveryItem.objects.values_list("state", flat=True))
-    assert item_states == [ItemState.FAILED_AGAIN] * 5 + [ItemState.SKIPPED] * 15
+    assert item_states == [ItemState.FAILED_AGAIN] * 20 + [ItemState.SKIPPED] * 5
 
 
 def test_build_retry_excludes_a_group_with_only_held_letters(errors, deploy):

@@ -16,7 +16,7 @@ from deadletters.models import (
 )
 from deadletters.recovery.queries import build_retries
 from deadletters.triage.groups import rollup
-from tests.support.factories import create_build, create_letter
+from tests.support.factories import create_build, create_recent_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -36,7 +36,7 @@ def group() -> FailureGroup:
 
 
 def create_group_letter(**fields) -> DeadLetter:
-    return create_letter(
+    return create_recent_letter(
         **{"error_fingerprint": FINGERPRINT, "error_fingerprint_version": 2, "generation": OLD, **fields}
     )
 

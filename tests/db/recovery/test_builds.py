@@ -18,7 +18,7 @@ from queues.core.registry import registry
 from queues.models import ServiceInstance
 from queues.workers import heartbeat
 from tests.support.claims import report_worker
-from tests.support.factories import create_letter, create_run
+from tests.support.factories import create_recent_letter, create_run
 from tests.support.locking import run_concurrently
 
 pytestmark = pytest.mark.django_db
@@ -43,7 +43,7 @@ def create_group(number=1, **fields):
 
 
 def create_group_letter(number=1, **fields):
-    return create_letter(
+    return create_recent_letter(
         **{"error_fingerprint": f"{number:016x}", "error_fingerprint_version": 2, "generation": "b-1", **fields}
     )
 
@@ -103,7 +103,7 @@ def test_new_build_starts_one_run_per_eligible_group():
 
     assert started_build_retries() == sorted((group.pk, "b-2") for group in groups[:2])
     run = RecoveryRun.objects.get(group_id=groups[0].pk)
-    assert run.scope == {"build_retry": {"group": str(groups[0].pk), "build": "b-2"}}
+    assert run.scope == {"build_retry": {"group": str(groups[0].pk), "build": "b-2", "max_age_days": 7}}
     assert run.actor == "build b-2"
     assert run.plan["canary"] > 0
 
@@ -240,7 +240,7 @@ def test_groups_are_scanned_one_page_per_transaction(monkeypatch):
             " SELECT to_char(row_number() OVER (), 'FM0000000000000000'), 2, group_id FROM inserted"
         )
     for number in (1, 5_000, 10_000):
-        create_letter(error_fingerprint=f"{number:016}", error_fingerprint_version=2, generation="b-1")
+        create_recent_letter(error_fingerprint=f"{number:016}", error_fingerprint_version=2, generation="b-1")
     scanned = []
     original = build_retries.build_retry_groups
     monkeypatch.setattr(

@@ -28,7 +28,7 @@ from queues.workers import heartbeat
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
 from tests.support.draining import drain
-from tests.support.factories import create_letter
+from tests.support.factories import create_recent_letter
 from tests.support.failing_tasks import DIED, RAISED, ShopWorker, add_policy, get_decision
 from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule
 
@@ -112,7 +112,7 @@ def count_sends():
     ],
 )
 def test_defaults_schedule_only_outages(reason, limit):
-    decision = get_decision(create_letter(failure_reason=reason))
+    decision = get_decision(create_recent_letter(failure_reason=reason))
 
     assert decision.max_recoveries == limit
     assert decision.deploy_retry is DeployRetry.ON
@@ -120,7 +120,7 @@ def test_defaults_schedule_only_outages(reason, limit):
 
 @pytest.mark.parametrize("cause", ["terminal", "worker_lost", "imported", "operator", "unreadable", "delay_cap"])
 def test_defaults_leave_other_causes_alone(cause):
-    decision = get_decision(create_letter(cause=cause, failure_reason=FailureReason.TRANSPORT_NOT_READY))
+    decision = get_decision(create_recent_letter(cause=cause, failure_reason=FailureReason.TRANSPORT_NOT_READY))
 
     assert decision.decision is Decision.MANUAL
     assert decision.deploy_retry is DeployRetry.OFF
@@ -200,15 +200,15 @@ def test_each_build_gets_one_send_however_often_it_returns(broken_shop):
 
 
 def test_letters_behind_failed_canaries_wait_for_the_next_deploy(broken_shop):
-    broken_shop.order(7)
+    broken_shop.order(22)
 
     broken_shop.deploy("1.0", KeyError("total"))
-    assert count_sends() == 5
+    assert count_sends() == 20
     assert RecoveryRun.objects.count() == 1
 
     broken_shop.deploy("1.1", KeyError("total"))
     broken_shop.deploy("1.0")
-    assert count_statuses() == {OPEN: 5, RECOVERED: 2}
+    assert count_statuses() == {OPEN: 20, RECOVERED: 2}
 
 
 def test_late_letter_of_an_old_worker_is_retried(broken_shop, configure):
@@ -286,7 +286,11 @@ def test_manual_policy_without_a_cause_does_not_retry_terminal_errors(shop):
 
 
 def test_sentence_says_whether_a_deploy_sends_the_letter():
-    letters = [create_letter(), create_letter(generation=UNVERSIONED), create_letter(cause="terminal")]
+    letters = [
+        create_recent_letter(),
+        create_recent_letter(generation=UNVERSIONED),
+        create_recent_letter(cause="terminal"),
+    ]
 
     waits = [get_wait(letter, now=database_now()) for letter in letters]
 
@@ -295,7 +299,7 @@ def test_sentence_says_whether_a_deploy_sends_the_letter():
 
 
 def test_letter_without_a_handler_needs_a_person_at_once():
-    decision = get_decision(create_letter(cause="no_handler", dead_lettered_at=database_now()))
+    decision = get_decision(create_recent_letter(cause="no_handler", dead_lettered_at=database_now()))
 
     assert decision.decision is Decision.AWAITS_HANDLER
     assert decision.needs_person
@@ -304,9 +308,9 @@ def test_letter_without_a_handler_needs_a_person_at_once():
 def test_letter_in_its_first_delay_names_the_held_letter_in_its_way():
     now, stream = database_now(), uuid4()
     held = {"status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}
-    pay = create_letter(message_type="shop.Pay", stream_id=stream, dead_lettered_at=now - MINUTE, **held)
+    pay = create_recent_letter(message_type="shop.Pay", stream_id=stream, dead_lettered_at=now - MINUTE, **held)
     outage = {"failure_reason": FailureReason.THROTTLED, "next_recovery_at": now + MINUTE}
-    ship = create_letter(message_type="shop.Ship", stream_id=stream, dead_lettered_at=now, **outage)
+    ship = create_recent_letter(message_type="shop.Ship", stream_id=stream, dead_lettered_at=now, **outage)
     update_groups()
 
     wait = get_wait(ship, now=now)

@@ -14,7 +14,7 @@ from deadletters.triage.groups import rollup
 from queues import NewMessage, send, send_many
 from queues.models import ServiceInstance
 from tests.support.budgets import AMPLE_SECONDS
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_recent_letter, create_user
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts
 from tests.support.workers import expire_leases
@@ -116,7 +116,9 @@ def test_each_group_is_retried_once_despite_a_kill(shop, point):
     builds.check()
     for number in range(3):
         fingerprint = {"error_fingerprint": f"{number:016}", "error_fingerprint_version": 2}
-        create_letter(message_type="test.Good", generation=OLD_BUILD, error=f"Error{'ABC'[number]}", **fingerprint)
+        create_recent_letter(
+            message_type="test.Good", generation=OLD_BUILD, error=f"Error{'ABC'[number]}", **fingerprint
+        )
     rollup.roll_up()
     drain_on_build(shop, NEW_BUILD)
 

@@ -9,7 +9,7 @@ from deadletters.recovery import builds
 from deadletters.recovery.policies.services import save_policy
 from tests.support.claims import report_worker
 from tests.support.connectors import configure_memory_connector
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_recent_letter, create_user
 from tests.support.html import get_text, select
 from tests.support.policy_forms import post, submit
 from tests.support.protocol import RemoteWorker
@@ -62,15 +62,15 @@ def test_field_needs_the_built_in_queues_or_a_celery_source(lead, settings, valu
 def test_preview_counts_the_letters_that_are_retried_at_once(lead):
     policy = create_policy(message_type="shop.*", mode="manual")
     for build in ("1.0", "1.1", "1.1"):
-        create_letter(generation=build)
+        create_recent_letter(generation=build)
     run_build("1.0")
 
     response = post(lead, get_url("policy_edit", policy), retries_after_deploy="on")
     deletion = lead.get(get_url("policy_delete", policy))
 
     assert select(response, "#policy-review")
-    assert "2 letters have not failed" in get_text(response, "#policy-letters")
-    assert "2 letters have not failed" in get_text(deletion, "main")
+    assert "2 letters are retried at once" in get_text(response, "#policy-letters")
+    assert "2 letters are retried at once" in get_text(deletion, "main")
 
 
 def test_manual_policy_that_retries_does_not_override_one_that_sends_nothing(lead):

@@ -20,17 +20,42 @@ BEGIN
                               AND o.last_seen_at > r.created_at));
 END $$;
 
+-- Returns true if running a letter on p_build is a change of build. The letter failed at p_failed_at, on a build with
+-- another name, p_failed_on. Takes no locks.
+CREATE FUNCTION deadletters_has_build_changed(
+    p_build deadletters_generations, p_failed_on text, p_failed_at timestamptz, p_now timestamptz
+) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    v_services text[];
+BEGIN
+    IF p_failed_at < coalesce(p_build.deployed_at, p_now) THEN
+        RETURN true;
+    END IF;
+    IF p_failed_on IN ('', 'unversioned') THEN  -- The failure may have happened on p_build itself.
+        RETURN false;
+    END IF;
+    v_services := ARRAY(SELECT g.service FROM deadletters_generations g WHERE g.source = p_build.source AND g.build = p_failed_on);
+    IF v_services = '{}' OR p_build.service = ANY (v_services) THEN  -- A rollback, or a late failure of an old worker.
+        RETURN true;
+    END IF;
+    -- Two services can handle one type. The letter failed in the other one, so this service must have been rolled back since.
+    RETURN EXISTS (SELECT FROM deadletters_generations g
+                    WHERE g.source = p_build.source AND g.service = p_build.service AND g.id <> p_build.id
+                      AND g.last_seen_at > p_failed_at);
+END $$;
+
 -- Returns the letters that are eligible for a retry on a build. A build retry does not count against the policy.
 --
 --   * The letter is open or held by its policy. No operator has held it or its group.
 --   * It has no warnings, and each of its linked tasks has an automatic policy.
---   * The letter has been neither retried nor dead-lettered on this build.
+--   * The letter has not been retried on this build, and the build has changed since its latest failure.
+--   * Any earlier failure on this build was an outage, which says nothing about the build's code.
+--   * The letter is not older than p_max_age_days; see deadletters_is_too_old.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
 --     build dead-lettered it, or to any service if that build is unknown.
 --   * For an imported letter, the build is one of its source's own workers. For any other, it is one of this project,
 --     and p_source is ''.
---   * Its policy retries after a deploy. A failure that names no build may be one of this build, unless it is older than
---     the deploy.
+--   * Its policy retries after a deploy.
 --
 -- p_policies: for a simulation; see policies.sql.
 -- can_start: no other letter of its stream has to go first.
@@ -38,7 +63,7 @@ END $$;
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of a group's. PostgreSQL inlines this
 -- function, and the caller must select a group or a letter, or set a timeout. Takes no locks.
 CREATE FUNCTION deadletters_build_retry_candidates(
-    p_build text, p_source text, p_now timestamptz, p_policies jsonb DEFAULT NULL
+    p_build text, p_source text, p_max_age_days integer, p_now timestamptz, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (dead_letter_id uuid, group_id uuid, can_start boolean) LANGUAGE sql STABLE AS $$
     SELECT l.dead_letter_id, f.group_id,
            l.stream_id IS NULL OR deadletters_get_earlier_letter(l.dead_letter_id) IS NULL
@@ -49,6 +74,7 @@ CREATE FUNCTION deadletters_build_retry_candidates(
      WHERE l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND l.generation IS DISTINCT FROM p_build AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND p_source IN ('', l.source_table)
+       AND NOT deadletters_is_too_old(l.first_dead_lettered_at, p_max_age_days, p_now)
        -- Each check of the builds reads the open letters, so the cheaper conditions come first.
        AND (SELECT true FROM deadletters_generations b
              WHERE b.build = p_build AND b.source = p_source
@@ -61,26 +87,29 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                                    WHERE o.build = l.generation AND o.service = b.service AND o.source = '')
                    ELSE b.types @> ARRAY[l.message_type] END
                AND CASE
-                   WHEN (l.generation NOT IN ('', 'unversioned') OR l.dead_lettered_at < coalesce(b.deployed_at, p_now))
-                        AND (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(letter.facts, p_policies) p)
+                   WHEN (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(letter.facts, p_policies) p)
                         AND NOT deadletters_was_offered(l.dead_letter_id, l.row_version, b.id)
-                   THEN NOT EXISTS (SELECT FROM deadletters_occurrences e
-                                     WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
+                   THEN deadletters_has_build_changed(b, l.generation, l.dead_lettered_at, p_now)
+                        AND NOT EXISTS (SELECT FROM deadletters_occurrences e
+                                         WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build
+                                           AND e.failure_reason NOT IN ({{outage_reasons}}))
                         AND (SELECT nullif(r.restriction, 'exhausted')
                                FROM deadletters_get_restriction(l.dead_letter_id, p_now, p_policies) r) IS NULL END
              LIMIT 1)
 $$;
 
 -- Returns the letters of a group that are eligible for a retry on a build. Takes no locks.
-CREATE FUNCTION deadletters_build_retry_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
-RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
-    SELECT c.dead_letter_id FROM deadletters_build_retry_candidates(p_build, p_source, p_now) c WHERE c.group_id = p_group
+CREATE FUNCTION deadletters_build_retry_letters(
+    p_group uuid, p_build text, p_source text, p_max_age_days integer, p_now timestamptz
+) RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
+    SELECT c.dead_letter_id FROM deadletters_build_retry_candidates(p_build, p_source, p_max_age_days, p_now) c
+     WHERE c.group_id = p_group
 $$;
 
 -- Returns the next p_limit groups after p_after in id order. is_due: a policy retries one of the group's letters on this
 -- build of p_source, and no such run is under way. JIT is off because compiling takes longer than the query.
 CREATE FUNCTION deadletters_build_retry_groups(
-    p_build text, p_source text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
+    p_build text, p_source text, p_max_age_days integer, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
@@ -88,7 +117,7 @@ CREATE FUNCTION deadletters_build_retry_groups(
                           AND r.generation_source = p_source
                           -- A run that was stopped before its snapshot has no items for deadletters_was_offered.
                           AND (r.finished_at IS NULL OR r.state = 'stopped' AND r.snapshot_at IS NULL))
-           AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_now) c
+           AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_max_age_days, p_now) c
                         WHERE c.group_id = g.group_id AND c.can_start OFFSET 0)
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id

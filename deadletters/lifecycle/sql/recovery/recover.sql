@@ -189,7 +189,7 @@ BEGIN
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
            is_recovery_counted = o.dead_letter_id = ANY (v_counted),
-           recovery_policy_id = CASE WHEN o.dead_letter_id = ANY (v_counted) THEN (
+           recovery_policy_id = CASE WHEN o.dead_letter_id = ANY (v_counted) OR p_kind = 'build_retry' THEN (
                SELECT p.policy_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
                 WHERE l.dead_letter_id = o.dead_letter_id) END,
            recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l

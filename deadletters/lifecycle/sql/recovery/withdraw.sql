@@ -107,14 +107,14 @@ BEGIN
         SELECT l.dead_letter_id
           FROM wh_dead_letters l
          CROSS JOIN LATERAL (
-               SELECT r.kind, r.generation, o.is_recovery_counted
+               SELECT r.kind, r.generation, r.scope, o.is_recovery_counted
                  FROM deadletters_occurrences o
                  LEFT JOIN deadletters_recovery_runs r
                    ON r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count LIMIT 1) sender
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL AND l.last_event <> 'cancel'
            AND CASE WHEN sender.is_recovery_counted OR sender.kind = 'build_retry'
-                    THEN NOT (p_is_enabled AND deadletters_is_still_wanted(l.dead_letter_id, sender.generation, p_now))
+                    THEN NOT (p_is_enabled AND deadletters_is_still_wanted(l.dead_letter_id, sender.generation, sender.scope, p_now))
                          OR l.stream_id IS NOT NULL AND deadletters_get_earlier_letter(l.dead_letter_id) IS NOT NULL END);
 END $$;
 

@@ -37,6 +37,14 @@ CREATE FUNCTION deadletters_is_replaced(p_build text, p_source text) RETURNS boo
       FROM deadletters_generations b WHERE b.build = p_build AND b.source = p_source
 $$;
 
+-- Returns true if a message first became a dead letter too long ago for a retry after a deploy.
+--
+-- p_max_age_days: the setting DEPLOY_RETRY_DAYS. NULL means that there is no limit.
+CREATE FUNCTION deadletters_is_too_old(p_first_dead_lettered_at timestamptz, p_max_age_days integer, p_now timestamptz)
+RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (p_first_dead_lettered_at < p_now - p_max_age_days * interval '24 hours') IS TRUE
+$$;
+
 -- Returns true if a source's build p_build is p_fix, or was first seen after p_fix in the same service.
 --
 -- A build of this project can fail before it has been registered, and is then the newest. Takes no locks.

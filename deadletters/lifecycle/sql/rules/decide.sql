@@ -16,9 +16,10 @@
 -- p_policies: for a simulation; see policies.sql. A simulation does not wait for a letter's group.
 -- p_is_enabled: the recovery schedule is enabled.
 -- p_is_saving: return the changes for deadletters_apply_policies, which gives a time to a letter that has none.
+-- p_max_age_days: see deadletters_is_too_old. It affects only the explanation.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL,
-    p_is_enabled boolean DEFAULT true, p_is_saving boolean DEFAULT false
+    p_is_enabled boolean DEFAULT true, p_is_saving boolean DEFAULT false, p_max_age_days integer DEFAULT NULL
 ) RETURNS TABLE (
     dead_letter_id uuid, decision text, may_send boolean, run_id uuid, next_recovery_at timestamptz, explanation jsonb, changes jsonb
 ) LANGUAGE plpgsql STABLE{{by_key}} AS $$
@@ -54,7 +55,7 @@ BEGIN
             changes := deadletters_get_changes(v_letter, v_schedule, decision, next_recovery_at);
         ELSE
             explanation := deadletters_explain(
-                v_letter, v_run, v_gate, v_schedule, decision, p_is_enabled AND next_recovery_at IS NOT NULL, p_now);
+                v_letter, v_run, v_gate, v_schedule, decision, p_is_enabled AND next_recovery_at IS NOT NULL, p_max_age_days, p_now);
         END IF;
         RETURN NEXT;
     END LOOP;
@@ -70,12 +71,13 @@ CREATE FUNCTION deadletters_read_letter(p_letter uuid, p_policies jsonb)
 RETURNS TABLE (
     source_table text, recovery_status integer, operator_disposition integer, held_by_group uuid, stored_hold_reason text,
     next_recovery_at timestamptz, due_since timestamptz, recovery_attempts integer, last_recovery_at timestamptz,
-    facts jsonb, failed_at timestamptz, is_imported boolean, is_waiting boolean, is_released_or_reopened boolean,
+    first_dead_lettered_at timestamptz, facts jsonb, failed_at timestamptz,
+    is_imported boolean, is_waiting boolean, is_released_or_reopened boolean,
     can_be_sent boolean, has_stream boolean, has_build boolean, has_item boolean, has_outdated_group boolean,
     is_simulated boolean, is_policy_pending boolean
 ) LANGUAGE sql STABLE AS $$
     SELECT l.source_table, l.recovery_status, l.operator_disposition, l.held_by_group, l.hold_reason,
-           l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, deadletters_get_facts(l),
+           l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, l.first_dead_lettered_at, deadletters_get_facts(l),
            greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz,
                     CASE WHEN l.last_event = 'withdraw' AND l.current_item_id IS NOT NULL THEN l.last_recovery_at END) AS failed_at,
            l.origin IS NOT NULL AS is_imported,
@@ -240,7 +242,8 @@ END $$;
 
 -- Step 6a, when reading: returns who ends the wait, when, and under which policy.
 CREATE FUNCTION deadletters_explain(
-    p_letter record, p_run record, p_gate record, p_schedule record, p_decision text, p_is_scheduled boolean, p_now timestamptz
+    p_letter record, p_run record, p_gate record, p_schedule record, p_decision text, p_is_scheduled boolean,
+    p_max_age_days integer, p_now timestamptz
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_kind text := CASE
@@ -250,6 +253,7 @@ DECLARE
     v_deploy_retry text := CASE
         WHEN NOT p_letter.retries_after_deploy OR NOT p_letter.can_be_sent
              OR p_letter.restriction IN ('has_warnings', 'linked_task') THEN 'off'
+        WHEN deadletters_is_too_old(p_letter.first_dead_lettered_at, p_max_age_days, p_now) THEN 'too_old'
         WHEN p_letter.has_build THEN 'on'
         ELSE 'no_build' END;
     v_waits_until timestamptz;

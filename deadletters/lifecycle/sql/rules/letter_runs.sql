@@ -21,7 +21,8 @@ BEGIN
                 SELECT c.rejection IS NULL FROM deadletters_get_rejection(
                        p_letter, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
            WHEN r.kind = 'build_retry' THEN
-                (l.cycle, l.row_version) = (i.cycle, i.row_version) AND deadletters_is_still_wanted(p_letter, r.generation, p_now)
+                (l.cycle, l.row_version) = (i.cycle, i.row_version)
+                AND deadletters_is_still_wanted(p_letter, r.generation, r.scope, p_now)
            ELSE (l.operator_disposition = {{Disposition.RETRY_NOW}} OR r.state = 'paused')
                 AND (SELECT x.restriction FROM deadletters_get_restriction(p_letter, p_now) x) IS NULL END
      ORDER BY r.state = 'paused', r.starts_at

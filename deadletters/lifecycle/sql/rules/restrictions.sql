@@ -111,7 +111,8 @@ END $$;
 -- delay unless a policy has just changed.
 --
 -- p_build: NULL for a policy's recovery, which has been counted already.
-CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_now timestamptz) RETURNS boolean
+-- p_scope: for a retry on p_build, the scope of its run. A letter can reach the scope's age limit while the run waits.
+CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_scope jsonb, p_now timestamptz) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (
@@ -123,6 +124,9 @@ BEGIN
                          greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
                          + p.first_delay_seconds * interval '1 second' <= p_now
                          OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))
-                    ELSE p.retries_after_deploy AND NOT deadletters_is_replaced(
+                    ELSE p.retries_after_deploy
+                         AND NOT deadletters_is_too_old(
+                             l.first_dead_lettered_at, (p_scope #>> '{build_retry,max_age_days}')::integer, p_now)
+                         AND NOT deadletters_is_replaced(
                              p_build, CASE WHEN l.origin IS NULL THEN '' ELSE l.source_table END) END);
 END $$;

@@ -13,6 +13,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.labels import display_name
 from deadletters.common.text import escape_controls
+from deadletters.conf import conf
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.lifecycle.policies.decisions import LetterDecision
 from deadletters.models import Decision, DecisionKind, HoldReason
@@ -51,13 +52,13 @@ _HOLD_NOTES: Mapping[str | None, Any] = {
     HoldReason.NEEDS_BUILD: _("A worker could not run the task. Deploying another build to all workers ends the hold."),
 }
 _MANUAL_SENTENCES = {
-    DeployRetry.ON: _("Deploy a fix or roll back. The task is sent once on each build on which it has not failed."),
+    DeployRetry.ON: _("Deploy a fix or roll back. Each other build can retry the message once."),
     DeployRetry.NO_BUILD: _(
         "No build is named, so a deploy does not send the task again: fix the cause and recover, or give up."
     ),
 }
 _LIMIT_NOTES = {
-    DeployRetry.ON: _("Each deploy of a build on which the task has not failed sends it once more."),
+    DeployRetry.ON: _("A deploy or a rollback can send it once more."),
     DeployRetry.NO_BUILD: _("No build is named, so a deploy does not send the task again."),
 }
 
@@ -121,11 +122,26 @@ def _describe_decision(wait: LetterDecision, fact: str) -> str:
     if wait.decision is Decision.MANUAL and wait.max_recoveries:
         return gettext("The policy has set no time, so recover manually, or hold and release to start the policy.")
     if wait.decision is Decision.MANUAL or (wait.decision is Decision.EXHAUSTED and wait.max_recoveries == 0):
+        if wait.deploy_retry is DeployRetry.TOO_OLD:
+            return _describe_age_limit() + " " + gettext("Fix the cause and recover, or give up.")
         return str(_MANUAL_SENTENCES.get(wait.deploy_retry, Decision.MANUAL.general_sentence))
     sentence = _describe_policy(wait) or str(wait.decision.general_sentence)
-    if wait.decision in (Decision.SCHEDULED, Decision.EXHAUSTED) and wait.deploy_retry in _LIMIT_NOTES:
-        return f"{sentence} {_LIMIT_NOTES[wait.deploy_retry]}"
-    return sentence
+    if wait.decision not in (Decision.SCHEDULED, Decision.EXHAUSTED) or wait.deploy_retry is DeployRetry.OFF:
+        return sentence
+    if wait.deploy_retry is DeployRetry.TOO_OLD:
+        return f"{sentence} {_describe_age_limit()}"
+    return f"{sentence} {_LIMIT_NOTES[wait.deploy_retry]}"
+
+
+def _describe_age_limit() -> str:
+    days = conf().deploy_retry_days
+    assert days is not None
+    sentence = ngettext(
+        "Deploys no longer retry the message, because it first became a dead letter more than %(days)s day ago.",
+        "Deploys no longer retry the message, because it first became a dead letter more than %(days)s days ago.",
+        days,
+    )
+    return sentence % {"days": days}
 
 
 def _describe_policy(wait: LetterDecision) -> str:

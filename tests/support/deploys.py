@@ -1,0 +1,95 @@
+"""A shop that is deployed and rolled back, with the default attempts, delays and policies, on a stepped clock."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import count
+from typing import Any
+from uuid import UUID
+
+from deadletters.lifecycle.policies.apply import process_updates
+from deadletters.models import DeadLetter
+from deadletters.recovery import timeouts
+from queues import Message, handles, send
+from queues.core.sources import INBOX
+from queues.db import execute
+from queues.models import ServiceInstance
+from queues.workers import heartbeat
+from tests.support.budgets import AMPLE_SECONDS
+from tests.support.clock import Timeline
+from tests.support.draining import drain
+
+ORDER = "test.PlaceOrder"
+BUG = KeyError("total")
+
+
+class Shop:
+    """Takes numbered orders.
+
+    Attributes:
+        error: The exception that the running build raises for every order, or None.
+        errors: Exceptions for single orders, by number. They take precedence over `error`.
+        calls: For each order, the build of each call of the handler.
+        completed: The orders whose handler has returned, in that order.
+    """
+
+    def __init__(self, settings: Any, timeline: Timeline, **handler_options: Any) -> None:
+        self.settings = settings
+        self.timeline = timeline
+        self.error: Exception | None = None
+        self.errors: dict[int, Exception] = {}
+        self.calls: dict[int, list[str]] = defaultdict(list)
+        self.completed: list[int] = []
+        self.message_ids: dict[int, UUID] = {}
+        self.numbers = count()
+        handles(ORDER, **handler_options)(self.handle)
+        self.deploy("1.0", minutes=1)
+
+    def handle(self, message: Message) -> None:
+        self.calls[message.payload].append(self.build)
+        if error := self.errors.get(message.payload, self.error):
+            raise error.with_traceback(None)
+        self.completed.append(message.payload)
+
+    def deploy(self, build: str, error: Exception | None = None, *, minutes: int = 2) -> None:
+        """Replace the workers with those of `build`, and let them work."""
+        ServiceInstance.objects.all().delete()
+        self.settings.QUEUES = {**self.settings.QUEUES, "GENERATION": build}
+        self.build, self.error = build, error
+        heartbeat.beat()
+        self.work(minutes)
+
+    def work(self, minutes: int = 2, *, step: int = 1) -> None:
+        """Do the work of a worker and beat, every `step` minutes."""
+        self.timeline.run(minutes, self.maintain, step=step)
+
+    def maintain(self) -> None:
+        heartbeat.beat()
+        process_updates(seconds=AMPLE_SECONDS)
+        timeouts.sweep()
+
+    def order(self, quantity: int = 1, **send_options: Any) -> list[int]:
+        """Place orders, and return their numbers once each has succeeded or become a dead letter."""
+        numbers = [next(self.numbers) for _ in range(quantity)]
+        for number in numbers:
+            self.message_ids[number] = send(ORDER, number, **send_options).message_id
+        self.use_attempts()
+        return numbers
+
+    def use_attempts(self) -> None:
+        """Deliver the queued messages without their delays, until each has succeeded or become a dead letter."""
+        while True:
+            execute("UPDATE wh_inbox SET scheduled_for = now()")
+            execute("UPDATE wh_streams SET due_at = now() WHERE due_at IS NOT NULL")
+            if not drain(INBOX).messages:
+                return
+
+    def fail(self, numbers: Iterable[int], error: Exception = BUG) -> None:
+        """Make these orders raise `error` on every build."""
+        self.errors.update(dict.fromkeys(numbers, error))
+
+    def get_letter(self, number: int) -> DeadLetter:
+        return DeadLetter.objects.get(source_id=self.message_ids[number])
+
+    def list_called(self, build: str) -> list[int]:
+        """Return the orders for which `build` has called the handler."""
+        return [number for number, builds in self.calls.items() if build in builds]
