@@ -41,6 +41,7 @@ from deadletters.models import (
     FailureGroup,
     GroupCount,
     GroupFingerprint,
+    ItemState,
     Reception,
     RecoveryItem,
     RecoveryRun,
@@ -73,16 +74,18 @@ EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
 SETUP_TIME = timedelta(hours=1)
 """The least time that a new source gets to connect its first worker."""
+_WAS_RETRIED_AFTER_DEPLOY = Q(retried_on_generations__len__gt=0)
 _IS_NOTIFICATION = Q(source_table=OUTBOX, message_type=ALERT_MESSAGE_TYPE)
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    # A policy's run would otherwise announce the same outage again with its own sends.
-    was_sent_by_gate = Exists(RecoveryItem.objects.filter(pk=OuterRef("current_item_id"), run__has_gate=True))
+    # Automatic recovery would otherwise announce the same failure again with its own sends.
+    is_repeat = Q(run__has_gate=True) | Q(run__kind=RunKind.BUILD_RETRY, state=ItemState.FAILED_AGAIN)
+    was_repeated = Exists(RecoveryItem.objects.filter(is_repeat, pk=OuterRef("current_item_id")))
     recent = _get_letters(rule).filter(
-        Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_sent_by_gate,
+        Q(first_dead_lettered_at__gte=since) | Q(current_item_id=None) | ~was_repeated,
         ~Q(cause=Cause.OPERATOR),
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
@@ -110,10 +113,14 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .values("message_type")
     )
     # A policy's failed send does not make a letter young again. No index fits that, so only some groups are searched.
-    has_gate = Exists(RecoveryRun.objects.filter(group_id=OuterRef("group"), has_gate=True, finished_at=None))
-    retried = open_types.filter(recovery_attempts__gt=0, first_dead_lettered_at__lt=cutoff)
+    is_open_gate = Q(has_gate=True, finished_at=None)
+    is_recent_retry = Q(kind=RunKind.BUILD_RETRY) & (Q(finished_at=None) | Q(finished_at__gte=cutoff))
+    has_run = Exists(RecoveryRun.objects.filter(is_open_gate | is_recent_retry, group_id=OuterRef("group")))
+    retried = open_types.filter(
+        Q(recovery_attempts__gt=0) | _WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff
+    )
     old_type = Coalesce(
-        Subquery(open_types.filter(dead_lettered_at__lt=cutoff)[:1]), Case(When(has_gate, then=Subquery(retried[:1])))
+        Subquery(open_types.filter(dead_lettered_at__lt=cutoff)[:1]), Case(When(has_run, then=Subquery(retried[:1])))
     )
     fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).annotate(old_type=old_type)
     groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff)
@@ -133,7 +140,8 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
     old = (
         _get_letters(rule)
         .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
-        .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False, dead_lettered_at__lt=cutoff)
+        .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False)
+        .filter(Q(dead_lettered_at__lt=cutoff) | Q(_WAS_RETRIED_AFTER_DEPLOY, first_dead_lettered_at__lt=cutoff))
         .filter(last_event__isnull=False)  # Otherwise no transition has held it, as when SQL inserted it.
         .order_by("hold_reason")  # Only the index of the system's holds fits this ordering.
     )
@@ -163,8 +171,12 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .exclude(stop_reason__in=[StopReason.BY_USER, StopReason.PACE_REMOVED])  # An incident reports the latter.
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
+    has_failed = Q(stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
     # A policy takes the letters of its own run up again, or their incident reports them.
-    runs = runs.exclude(kind=RunKind.SCHEDULE, stop_reason__in=[StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES])
+    runs = runs.exclude(has_failed, kind=RunKind.SCHEDULE)
+    # Most deploys are not meant to fix a known error, so it is no news that the error is still there.
+    has_new_problem = Exists(items.filter(state__in=[ItemState.FAILED_DIFFERENTLY, ItemState.TIMED_OUT]))
+    runs = runs.exclude(has_failed, ~has_new_problem, kind=RunKind.BUILD_RETRY)
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
         letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
         names = letters.values_list("message_type", flat=True)[:1]

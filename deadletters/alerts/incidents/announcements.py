@@ -166,14 +166,15 @@ def _find_news(
 def _update_tasks(incident: Incident, progress: Progress, now: datetime, *, is_pager: bool) -> list[str]:
     """Note on an incident the tasks for which a person is needed, and return those for which that is news."""
     named, called = set(incident.named_tasks), {*incident.named_tasks, *incident.overdue_tasks}
+    # A task stays named during a retry after a deploy. Otherwise every deploy that does not fix it would be news.
+    still_named = progress.person_waits.keys() | (named & progress.deploy_retries & progress.failing_since.keys())
     overdue = [
         task
         for task, since in progress.failing_since.items()
         # A retry may fail, so a page stays open until its work is finished or set aside.
-        if task not in progress.person_waits
-        and (since <= now - incident.rule.outage_time or (is_pager and task in called))
+        if task not in still_named and (since <= now - incident.rule.outage_time or (is_pager and task in called))
     ]
-    incident.named_tasks, incident.overdue_tasks = sorted(progress.person_waits), sorted(overdue)
+    incident.named_tasks, incident.overdue_tasks = sorted(still_named), sorted(overdue)
     return [task for task in progress.person_waits if task not in named] + [
         task for task in overdue if task not in called
     ]

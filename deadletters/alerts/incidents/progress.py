@@ -6,9 +6,11 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
 
+from django.db.models import Q
+
 from deadletters.lifecycle.policies.decisions import LetterDecision, decide
 from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import Decision, DecisionKind, Disposition, Incident, RecoveryStatus
+from deadletters.models import Decision, DecisionKind, Disposition, Incident, RecoveryItem, RecoveryStatus, RunKind
 from deadletters.models.letters import WAIT_KEY_SQL
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
 from queues.core.sources import OUTBOX, PERSPECTIVES
@@ -82,6 +84,7 @@ class Progress:
         other_waits: The same for those that are set aside.
         failing_since: For each task that automation has, when we first saw such a letter fail, unless it is set aside.
         failing_groups: For each of those tasks, the groups that such letters are in now.
+        deploy_retries: The tasks that have a letter in a retry after a deploy.
         retry_at: The earliest known time of a retry.
         is_automatic: Automation has not finished with some letter.
     """
@@ -99,6 +102,7 @@ class Progress:
     other_waits: dict[str, Wait] = field(default_factory=dict)
     failing_since: dict[str, datetime] = field(default_factory=dict)
     failing_groups: dict[str, set[UUID]] = field(default_factory=dict)
+    deploy_retries: set[str] = field(default_factory=set)
     retry_at: datetime | None = None
     is_automatic: bool = False
 
@@ -155,6 +159,14 @@ def _add_waits(progress: Progress, kinds: list[Row], now: datetime) -> None:
             _add_automatic_wait(progress, kind, wait, now)
         else:
             progress.other_waits.setdefault(kind.task, wait)
+    automatic_ids = [letter_id for letter_id, decision in decisions.items() if decision.is_automatic]
+    progress.deploy_retries.update(samples[letter_id].task for letter_id in _find_deploy_retries(automatic_ids, now))
+
+
+def _find_deploy_retries(letter_ids: list[UUID], now: datetime) -> list[UUID]:
+    """Return those of the letters that were in a retry after a deploy at `now`, even if it has just ended."""
+    items = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids, run__kind=RunKind.BUILD_RETRY)
+    return list(items.filter(Q(ended_at=None) | Q(ended_at__gte=now)).values_list("dead_letter_id", flat=True))
 
 
 def _add_automatic_wait(progress: Progress, kind: Row, wait: Wait, now: datetime) -> None:
