@@ -19,6 +19,7 @@ _CHOICE_LABELS = {
 
 _SOURCE_REASON_LABELS = {
     "terminal": gettext_lazy("Permanent failure"),
+    "runs_once": gettext_lazy("Handler may run only once"),
     "task_rejected": gettext_lazy("Task rejected"),
     "retry_expired": gettext_lazy("Retry expired"),
     "max_retries_exceeded": gettext_lazy("Max retries exceeded"),

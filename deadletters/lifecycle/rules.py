@@ -31,6 +31,11 @@ CANARY_INTERVAL = timedelta(minutes=1)
 """The time between two automatic sends in a group that keeps failing."""
 MAX_WAIT = timedelta(days=1)
 """How long automation waits for an error to clear before a letter needs a person."""
+RUNS_ONCE = "runs_once"
+"""The `source_reason` of a letter whose handler is not atomic and has one attempt. No default policy matches it.
+
+Unlike a `SourceReason`, it goes with any `FailureReason`, so that a team's own policy can still select an outage.
+"""
 ORDINARY_CAUSES = (Cause.ATTEMPTS_EXHAUSTED, Cause.IMPORTED)
 """The causes that an automatic policy covers if it names none. The others would fail again, or crash a worker."""
 

@@ -164,7 +164,7 @@ class DeadLetter(models.Model):
             `route`, `unrecoverable_reason`, `is_read_only`, `is_held`, `note_digest` and, for a Celery task,
             `side`, `sightings`, `call`, `linked_tasks` and `is_unchecked`.
         redelivered_at: When another system accepted the message of the latest recovery.
-        source_reason: The `SourceReason` of the latest failure, if its source gave one.
+        source_reason: The `SourceReason` of the latest failure, if its source gave one, or `rules.RUNS_ONCE`.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.rules.Event` of the latest transition, or None if there has been none.
         hold_reason: A `HoldReason`. A hold by an operator or a group is a disposition instead. A

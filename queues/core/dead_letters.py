@@ -33,7 +33,7 @@ class FailedMessage:
         lease_token: The message is moved only if it still has this lease.
         blocks_stream: Block the message's stream until the dead letter is resolved.
         may_have_secrets: False if the message need not be read to find secrets that the error quotes.
-        is_outcome_unknown: A handler that must not be repeated was interrupted, so the letter needs a warning.
+        runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
     """
 
     source: str
@@ -48,7 +48,7 @@ class FailedMessage:
     lease_token: UUID
     blocks_stream: bool = False
     may_have_secrets: bool = True
-    is_outcome_unknown: bool = False
+    runs_once: bool = False
     message_type: str = ""
 
 

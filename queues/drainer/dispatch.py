@@ -19,7 +19,7 @@ from queues.core.outcomes import Cause, FailureReason, OutcomeKind, Skipped
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
-from queues.drainer.delivery import Delivery, Result
+from queues.drainer.delivery import WORKER_LOST_MESSAGE, Delivery, Result
 from queues.models import PerspectiveSubscription
 from queues.store import claims
 from queues.store.bodies import Body, load_bodies
@@ -97,7 +97,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         is_lost = row.lost_worker or (delivery.runs_once and body.error is None)
         return delivery.worker_lost() if is_lost else _exhausted(delivery, body)
     if handler is None:
-        return _reject(delivery, Cause.NO_HANDLER, f"No worker handles messages of type {row.message_type}.")
+        return _reject_unhandled(delivery)
 
     try:
         if queue.source == OUTBOX:
@@ -162,6 +162,16 @@ def _reject(delivery: Delivery, cause: Cause, error: str) -> Result:
     if cause is Cause.UNREADABLE:
         result.reason = FailureReason.SERIALIZATION_ERROR
     return result
+
+
+def _reject_unhandled(delivery: Delivery) -> Result:
+    """Return a result that dead-letters a message for which no worker has a handler."""
+    error = f"No worker handles messages of type {delivery.row.message_type}."
+    if delivery.row.lost_worker:
+        # A letter with the cause NO_HANDLER is sent when its handler returns. That handler has already started this
+        # message, and without its options it is unknown whether it may run twice.
+        return _reject(delivery, Cause.WORKER_LOST, f"{WORKER_LOST_MESSAGE} {error}")
+    return _reject(delivery, Cause.NO_HANDLER, error)
 
 
 def _exhausted(delivery: Delivery, body: Body) -> Result:

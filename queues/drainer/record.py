@@ -15,7 +15,7 @@ from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
-from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
+from queues.core.outcomes import Cause, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
 from queues.db import fetch_value
 from queues.drainer import monitoring
@@ -174,7 +174,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         lease_token=delivery.lease.token,
         blocks_stream=result.blocks_stream,
         may_have_secrets=delivery.may_have_secrets,
-        is_outcome_unknown=delivery.runs_once and result.reason is FailureReason.LEASE_EXPIRED,
+        runs_once=delivery.runs_once,
     )
     fallbacks = [
         result.failure and Failure(message=result.failure.message),

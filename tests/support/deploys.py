@@ -19,6 +19,7 @@ from tests.support.clock import Timeline
 from tests.support.draining import drain
 
 ORDER = "test.PlaceOrder"
+MAX_ROUNDS = 500
 BUG = KeyError("total")
 
 
@@ -77,11 +78,12 @@ class Shop:
 
     def use_attempts(self) -> None:
         """Deliver the queued messages without their delays, until each has succeeded or become a dead letter."""
-        while True:
+        for _ in range(MAX_ROUNDS):
             execute("UPDATE wh_inbox SET scheduled_for = now()")
             execute("UPDATE wh_streams SET due_at = now() WHERE due_at IS NOT NULL")
             if not drain(INBOX).messages:
                 return
+        raise AssertionError("The messages do not leave the inbox.")
 
     def fail(self, numbers: Iterable[int], error: Exception = BUG) -> None:
         """Make these orders raise `error` on every build."""

@@ -123,6 +123,7 @@ CONSTANTS = {
     "max_handler_recoveries": str(rules.MAX_HANDLER_RECOVERIES),
     "max_delay_seconds": f"{rules.MAX_DELAY.total_seconds():g}",
     "max_wait": f"interval '{rules.MAX_WAIT.total_seconds():g} seconds'",
+    "runs_once": _render_values([rules.RUNS_ONCE]),
     "outage_reasons": _render_values(OUTAGE_REASONS),
     "ordinary_causes": _render_values(rules.ORDINARY_CAUSES),
     "decision_kinds": f"{_render_values([json.dumps({each: each.kind for each in Decision})])}::jsonb",

@@ -27,7 +27,7 @@ from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules
 from deadletters.lifecycle.pauses import recoveries_returned
-from deadletters.lifecycle.rules import UNRESOLVED
+from deadletters.lifecycle.rules import RUNS_ONCE, UNRESOLVED
 from deadletters.lifecycle.transitions import withdraw_cancelled
 from deadletters.models import DeadLetter
 from queues import outbox
@@ -247,7 +247,7 @@ class ManualMove(NamedTuple):
     Attributes:
         reason: A `FailureReason` value, or None if it is unknown.
         blocks_stream: Whether the letter blocks its stream. None uses the source's default.
-        is_outcome_unknown: As in `FailedMessage`.
+        is_outcome_unknown: A handler that must not be repeated was interrupted, so the letter needs a warning.
     """
 
     message_id: UUID
@@ -319,7 +319,7 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.source_id),
         "failure_reason": int(message.reason),
-        "source_reason": SourceReason.TASK_INTERRUPTED if message.is_outcome_unknown else None,
+        "source_reason": _get_source_reason(message),
         "error_text": text,
         "summary": summary,
         "failure_detail": message.failure.structure() if message.failure else None,
@@ -332,6 +332,15 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "error_class": fingerprint.error_class,
         "error_code": fingerprint.error_code,
     }
+
+
+def _get_source_reason(message: FailedMessage) -> str | None:
+    """Return the reason that keeps the default policies from repeating a handler that must run at most once."""
+    if message.runs_once and message.reason is FailureReason.LEASE_EXPIRED:
+        return SourceReason.TASK_INTERRUPTED  # The outcome is unknown, so the letter also gets a warning.
+    if message.runs_once and message.cause is Cause.ATTEMPTS_EXHAUSTED:
+        return RUNS_ONCE
+    return None
 
 
 def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:

@@ -46,6 +46,8 @@ $$;
 -- Returns the first policy that matches a failure, or no row.
 --
 -- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it selects.
+-- The default policies do not match the failure of a handler that must run at most once.
+--
 -- retries_after_deploy: the policy has that field, and it covers this source and cause.
 -- awaits_error: whether this policy matches depends on the unparsed error.
 CREATE FUNCTION deadletters_choose_policy(p_facts jsonb, p_policies jsonb)
@@ -68,6 +70,7 @@ RETURNS TABLE (
                             AND (p.failure_reason IS NULL OR p.failure_reason = l.failure_reason) IS TRUE AS matches) error
             WHERE (p.cause = failure.cause OR p.cause = '' AND (p.mode = 'manual' OR failure.cause IN ({{ordinary_causes}})))
               AND error.matches IS NOT FALSE
+              AND (NOT p.is_default OR l.source_reason IS DISTINCT FROM {{runs_once}})
               AND deadletters_matches_source(l.source_table, p.source) AND deadletters_matches_type(l.message_type, p.message_type)
             ORDER BY p.is_default, p.position, p.id
             LIMIT 1) policy
