@@ -33,6 +33,8 @@ def parse_dead_letter(message: Message) -> DeadLetter:
     # The body is loaded in advance, because an async hook cannot query the database from a property.
     store = dead_letter_store()
     body = store.read(letter.id) if store else None
+    if store:
+        letter = replace(letter, is_recovery_scheduled=store.is_recovery_scheduled(letter.id))
     if body and letter.failure:
         subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))
         error, trace = body.hide_secrets(letter.failure.message), body.hide_secrets(letter.failure.trace)

@@ -165,6 +165,10 @@ class DeadLetterStore(Protocol):
         """Return a dead letter's current body, including edits, or None if the letter does not exist."""
         ...
 
+    def is_recovery_scheduled(self, dead_letter_id: UUID) -> bool:
+        """Return True if a policy is going to send a dead letter, or its recovery is under way."""
+        ...
+
     def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
         """Given (message id, error) pairs, return the errors without the values that are masked in their messages.
 

@@ -39,6 +39,9 @@ class DeadLetter:
         occurrence_count: How many times the message has been dead-lettered, including this time.
         generation: The build that dead-lettered the message.
         failure: The error, or None if none was recorded.
+        is_recovery_scheduled: A policy is going to send the message again, or a recovery is already under way. This
+            is read just before the hook is called, because calls can be late or out of order. It is False if only
+            a deploy or an operator would send the message, and also if the letter has been recovered meanwhile.
         meta: Delivery information about the hook call itself, not the original message.
         read: Loads the body for `payload` and `headers`.
     """
@@ -58,6 +61,7 @@ class DeadLetter:
     meta: MessageMeta
     read: Callable[[], StoredBody] = field(repr=False, compare=False)
     limits: PayloadLimits = field(repr=False, compare=False)
+    is_recovery_scheduled: bool = False
 
     @cached_property
     def _body(self) -> StoredBody:

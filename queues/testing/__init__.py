@@ -5,6 +5,7 @@ The public names are in this file. The `replay` command also uses `replaying` an
 
 import json
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -85,6 +86,7 @@ def run_hook(
     reason: FailureReason = FailureReason.UNKNOWN,
     headers: Mapping[str, str] | None = None,
     occurrence_count: int = 1,
+    is_recovery_scheduled: bool = False,
     attempts: int = 1,
     delays: int = 0,
 ) -> object:
@@ -115,7 +117,8 @@ def run_hook(
     encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
     metadata = json.dumps({"headers": dict(headers or {})})
     body = StoredBody(event_data=encoded.json, metadata=metadata, envelope_raw=encoded.raw)
-    return call_with_message(handler.function, parse_hook_message(message, read=lambda _: body, limits=limits))
+    letter = parse_hook_message(message, read=lambda _: body, limits=limits)
+    return call_with_message(handler.function, replace(letter, is_recovery_scheduled=is_recovery_scheduled))
 
 
 def replay(

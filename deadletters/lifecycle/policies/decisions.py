@@ -64,6 +64,13 @@ class LetterDecision(NamedTuple):
         """True if a person has chosen "Retry now", and the scheduler has yet to start the run."""
         return self.decision is Decision.IN_RUN and self.run_id is None
 
+    @property
+    def is_recovery_scheduled(self) -> bool:
+        """True if a recovery is under way, or the letter's policy is going to send one, even if only after a pause."""
+        if self.decision in (Decision.QUEUED, Decision.SENT, Decision.RETRYING):
+            return True
+        return bool(self.sends_left) and self.next_recovery_at is not None
+
     def is_due(self, now: datetime) -> bool:
         """Return True if the letter's delay has passed, and it has yet to join the run of its group."""
         return self.decision in _AT_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now

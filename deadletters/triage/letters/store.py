@@ -27,6 +27,7 @@ from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules
 from deadletters.lifecycle.pauses import recoveries_returned
+from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import RUNS_ONCE, UNRESOLVED
 from deadletters.lifecycle.transitions import withdraw_cancelled
 from deadletters.models import DeadLetter
@@ -45,6 +46,7 @@ from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, fetch_all, fetch_value
 from queues.masking.quoted import Secrets
 from queues.models import Perspective
+from queues.store.controls import database_now
 
 COUNTS_TIMEOUT_SECONDS = 0.5
 """The drain loop, which also renews leases, waits while counts are stored."""
@@ -212,6 +214,11 @@ class Store:
             subjects=tuple(subject for finding in findings for subject in finding.subjects),
             hide_secrets=load_letter_secrets([dead_letter_id])[dead_letter_id].hide,
         )
+
+    def is_recovery_scheduled(self, dead_letter_id: UUID) -> bool:
+        """Return True if a policy is going to send a letter, or its recovery is under way."""
+        decision = decide([dead_letter_id], now=database_now()).get(dead_letter_id)
+        return decision is not None and decision.is_recovery_scheduled
 
     def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
         """Given (message id, error) pairs, return the errors without the values that are masked in their messages."""

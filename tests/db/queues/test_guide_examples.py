@@ -7,10 +7,12 @@ from django.db import connection, models
 from django.test.utils import isolate_apps
 
 from deadletters.models import DeadLetter
+from deadletters.recovery import pausing
 from queues import send, testing
 from queues.core.outcomes import ErrorAction, classify_error
 from queues.models import InboxMessage
 from queues.perspectives import subscribe
+from tests.support.clock import Timeline
 from tests.support.host_project import read_guide_block
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
@@ -91,6 +93,54 @@ def test_declined_card_becomes_a_letter_about_its_order_and_runs_the_hook(order,
     assert letter.cause == "terminal"
     assert letter.failure_detail["subjects"] == [{"type": "order", "id": str(order.pk)}]
     assert order.status == "payment_failed"
+
+
+def test_order_is_retrying_while_a_policy_waits_for_the_gateway(order, gateway):
+    gateway.charge.side_effect = ConnectionRefusedError
+    testing.drain(skip_delays=True)
+    order.refresh_from_db()
+    assert order.status == "payment_retrying"
+
+    gateway.charge.side_effect = None
+    Timeline().run(3)
+
+    order.refresh_from_db()
+    assert order.status == "paid"
+
+
+def test_order_fails_when_its_policy_has_no_recovery_left(order, gateway):
+    gateway.charge.side_effect = TimeoutError
+    statuses = []
+
+    for _ in range(4):
+        testing.drain(skip_delays=True)
+        order.refresh_from_db()
+        statuses.append(order.status)
+        Timeline().run(240, step=120)
+
+    assert statuses == [*["payment_retrying"] * 3, "payment_failed"]
+
+
+@pytest.mark.parametrize(
+    ("error", "status"), [(ConnectionRefusedError, "payment_retrying"), (KeyError, "payment_failed")]
+)
+def test_pause_does_not_change_whether_a_recovery_is_scheduled(order, gateway, operator, error, status):
+    pausing.pause(user=operator)
+    gateway.charge.side_effect = error
+
+    testing.drain(skip_delays=True)
+
+    order.refresh_from_db()
+    assert order.status == status
+
+
+def test_late_hook_does_not_change_a_paid_order(order):
+    testing.drain()
+
+    testing.run_hook("payments.ChargeCard", {"order_id": order.pk}, is_recovery_scheduled=True)
+
+    order.refresh_from_db()
+    assert order.status == "paid"
 
 
 def test_pending_charge_runs_again_with_the_same_key(order, gateway):
