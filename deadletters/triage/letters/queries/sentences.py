@@ -47,7 +47,7 @@ _NAMING = (Decision.LINKED_TASK, Decision.STREAM_BLOCKED)
 
 _HOLD_NOTES: Mapping[str | None, Any] = {
     HoldReason.RESTORED: _("The database was restored from a backup."),
-    HoldReason.UPGRADED: _("A mute, a resolution or a run had delayed the task, so an upgrade held it."),
+    HoldReason.UPGRADED: _("An upgrade held the message, so that the new version would not send it by itself."),
     HoldReason.NO_OUTCOME: _("No result of the last recovery has arrived."),
     HoldReason.NEEDS_BUILD: _("A worker could not run the task. Deploying another build to all workers ends the hold."),
 }
