@@ -24,7 +24,7 @@ NOTED_ITEMS_SQL = """
 SELECT i.item_id, i.dead_letter_id, i.position, max(n.id) AS note_id
   FROM deadletters_recovery_items i
   JOIN deadletters_notes n USING (dead_letter_id)
- WHERE i.run_id = %(run)s AND i.state = 'waiting'
+ WHERE i.run_id = %(run)s AND (i.state = 'waiting' OR i.state = 'skipped' AND i.reason IN ('recovering', 'in_flight'))
  GROUP BY 1, 2, 3
 UNION ALL
 SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
@@ -32,9 +32,12 @@ SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
   JOIN deadletters_subjects s USING (dead_letter_id)
   JOIN (SELECT subject_key, max(id) AS note_id FROM deadletters_notes WHERE subject_key IS NOT NULL GROUP BY 1) n
        USING (subject_key)
- WHERE i.run_id = %(run)s AND i.state = 'waiting'
+ WHERE i.run_id = %(run)s AND (i.state = 'waiting' OR i.state = 'skipped' AND i.reason IN ('recovering', 'in_flight'))
 """
-"""A run's waiting items, once with the newest note of their letter and once with that of each subject."""
+"""A run's waiting items, once with the newest note of their letter and once with that of each subject.
+
+It includes the items that were skipped only because their message was under way. Automation may send those again.
+"""
 
 # The first letter of each note comes first, so that a customer with many letters cannot bury the note on one order.
 _PAGE_SQL = f"""

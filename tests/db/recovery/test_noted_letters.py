@@ -101,6 +101,20 @@ def test_skip_stops_a_recovery_that_was_scheduled_during_the_review(shop, operat
     assert get_decision(letter).decision == Decision.INSPECT
 
 
+@pytest.mark.parametrize("sender", [by_policy, by_deploy])
+def test_skip_holds_a_letter_that_was_recovering_when_the_review_opened(shop, operator, sender):
+    letter, schedule = sender(shop, operator)
+    schedule()
+    dispatch_runs(AMPLE_SECONDS)
+    assert refreshed(letter).recovery_status == RECOVERING
+
+    skip(operator, letter)
+    deploy_and_wait(shop)
+
+    assert shop.calls == 0
+    assert get_decision(letter).decision == Decision.INSPECT
+
+
 def test_letter_whose_recovery_has_already_left_is_held_if_that_fails(operator):
     automate_imports()
     worker = RemoteWorker()
