@@ -3,8 +3,9 @@
 import pytest
 
 from deadletters.models import AlertKind, AlertRule
-from deadletters.recovery import builds
+from deadletters.recovery import builds, pausing
 from deadletters.recovery.dispatcher import dispatch_runs
+from queues.db import fetch_value
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.deploys import BUG, Shop
 
@@ -58,3 +59,17 @@ def test_successful_retry_resolves_the_page(shop, timeline):
     shop.deploy("1.0")
 
     assert [action for _minute, action in timeline.get_pages()] == ["resolve"]
+
+
+def test_deploy_during_a_pause_neither_hides_a_letter_nor_repeats_its_page(shop, timeline, operator):
+    pausing.pause(user=operator)
+    shop.order()
+
+    shop.deploy("1.2", BUG)
+    assert [action for _minute, action in timeline.get_pages()] == ["trigger"]
+    assert fetch_value("SELECT kind FROM deadletters_count_unfinished(NULL, '', now(), true)") == "needs_person"
+
+    pausing.resume(user=operator)
+    shop.work()
+    assert shop.list_called("1.2")
+    assert len(timeline.get_pages()) == 1

@@ -249,6 +249,8 @@ DECLARE
     v_kind text := CASE
         WHEN p_decision = 'in_flight' AND p_is_scheduled THEN 'automatic'
         WHEN p_decision = 'run_paused' AND p_run.has_paused_itself THEN 'needs_person'
+        -- The letter needed attention before the deploy, and a retry that cannot start does not change that.
+        WHEN p_decision = 'recovery_paused' AND p_run.is_build_retry AND NOT p_is_scheduled THEN 'needs_person'
         ELSE {{decision_kinds}} ->> p_decision END;
     v_deploy_retry text := CASE
         WHEN NOT p_letter.retries_after_deploy OR NOT p_letter.can_be_sent

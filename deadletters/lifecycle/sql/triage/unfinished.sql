@@ -4,14 +4,15 @@
 -- Returns the started runs that have letters left to send. kind: the DecisionKind of the letters that wait in the run.
 CREATE FUNCTION deadletters_list_started_runs(p_is_enabled boolean)
 RETURNS TABLE (
-    run_id uuid, kind text, is_by_policy boolean, includes_held boolean, group_id uuid, source text, waiting_since timestamptz
+    run_id uuid, kind text, is_by_policy boolean, includes_held boolean, group_id uuid, source text, waiting_since timestamptz,
+    is_build_retry boolean
 ) LANGUAGE sql STABLE AS $$
     SELECT r.run_id,
            CASE WHEN r.state = 'paused' AND r.pause_reason = '' THEN 'set_aside'
                 WHEN r.state = 'paused' OR r.kind = 'build_retry' AND NOT p_is_enabled THEN 'needs_person'
                 ELSE 'automatic' END,
            r.has_gate, r.kind = 'build_retry' OR r.plan @> '{"include_held": true}',
-           r.group_id, r.sources[1], r.waiting_since
+           r.group_id, r.sources[1], r.waiting_since, r.kind = 'build_retry'
       FROM deadletters_recovery_runs r
      WHERE r.state IN ('preparing', 'ready', 'running', 'paused') AND r.starts_at IS NOT NULL AND r.stop_reason = ''
 $$;
@@ -24,7 +25,7 @@ RETURNS TABLE (
     is_scheduled boolean, n bigint, run_id uuid, run_kind text
 ) LANGUAGE sql STABLE{{by_key}} AS $$
     WITH items AS (
-        SELECT i.dead_letter_id, i.cycle, i.row_version, r.run_id, r.kind, r.includes_held
+        SELECT i.dead_letter_id, i.cycle, i.row_version, r.run_id, r.kind, r.includes_held, r.is_build_retry
           FROM deadletters_list_started_runs(p_is_enabled) r
          CROSS JOIN LATERAL (
                SELECT * FROM deadletters_recovery_items i
@@ -39,6 +40,9 @@ RETURNS TABLE (
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id LIMIT 1) l
          WHERE (l.cycle, l.row_version) = (i.cycle, i.row_version)
            AND (l.recovery_status = {{RecoveryStatus.PENDING}} OR l.recovery_status = {{RecoveryStatus.HELD}} AND i.includes_held)
+           -- As in deadletters_explain, a paused retry after a deploy does not hide a letter that needs attention.
+           AND NOT (i.is_build_retry AND i.kind = 'automatic'
+                    AND (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p))
          ORDER BY i.dead_letter_id, i.kind <> 'automatic'
     )
     SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition,
