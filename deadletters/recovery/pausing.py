@@ -7,6 +7,7 @@ to end the pause.
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
@@ -105,10 +106,13 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
 
 
 @transaction.atomic
-def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "", force: bool = True) -> Result:
+def resume(
+    *, user: Any, sources: Sequence[str] = (), reason: str = "", force: bool = True, seen_at: datetime | None = None
+) -> Result:
     """End the pauses that `pause` makes with the same arguments. The message names any sources that stay paused.
 
     Without `force`, the pauses of other users remain, so that a deploy script cannot end one made in an emergency.
+    `seen_at` is the start of the newest pause that the user has seen. Later pauses remain, even with `force`.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -116,6 +120,8 @@ def resume(*, user: Any, sources: Sequence[str] = (), reason: str = "", force: b
     actor, values = _authorize(user, sources)
     lock_pauses()
     pauses = get_recovery_pauses().filter(value__in=values)
+    if seen_at:
+        pauses = pauses.filter(paused_at__lte=seen_at)
     kept = [] if force else list(pauses.exclude(paused_by=actor.name))
     if kept:
         pauses = pauses.filter(paused_by=actor.name)

@@ -1,6 +1,7 @@
 """Template tags that keep a page from looking healthy while work is overdue, retrying or paused."""
 
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Any
 
 from django import template
@@ -59,8 +60,10 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
     values = [row.value for row in rows]
     own_values = [value for value in values if allowed.covers([value] if value else None)]
+    all_shown = chain.from_iterable(context["health"].value.recovery_pauses)
     return {
         "pause": rows[0],
+        "seen_at": max(pause.paused_at for pause in all_shown),
         "sources": pausing.describe(values),
         "own_values": own_values,
         "csrf_token": context.get("csrf_token"),

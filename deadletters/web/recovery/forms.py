@@ -206,3 +206,9 @@ class PauseRecoveryForm(ActionForm):
     """Pause the recovery of all the user's sources."""
 
     reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."), max_length=MAX_REASON_LENGTH)
+
+
+class ResumeRecoveryForm(forms.Form):
+    """The start of the newest pause that the page showed, so that a stale page cannot end a later pause."""
+
+    seen_at = forms.DateTimeField(required=False)

@@ -12,7 +12,7 @@ from deadletters.recovery import pausing
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_referring_page
-from deadletters.web.recovery.forms import PauseRecoveryForm
+from deadletters.web.recovery.forms import PauseRecoveryForm, ResumeRecoveryForm
 
 
 @require_permission(permissions.RECOVER)
@@ -29,8 +29,13 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_POST
 def resume(request: HttpRequest) -> HttpResponse:
     """End the pause of each `source`, or that of every source that the user may recover."""
+    form = ResumeRecoveryForm(request.POST)
+    if not form.is_valid():
+        return invalid_request(request, error_message(ValidationError(form.errors.as_data())))
     try:
-        result = pausing.resume(user=request.user, sources=request.POST.getlist("source"))
+        result = pausing.resume(
+            user=request.user, sources=request.POST.getlist("source"), seen_at=form.cleaned_data["seen_at"]
+        )
     except ValidationError as error:
         return invalid_request(request, error_message(error))
     return _report(request, result)

@@ -94,6 +94,18 @@ def test_notice_lets_only_an_operator_resume(page, signed_in, viewer, operator):
     assert get_actions() == ["pause_recovery", "resume_recovery"]
 
 
+def test_stale_page_does_not_end_a_later_pause(page, operator, admin_user):
+    pausing.pause(user=operator)
+    stale_form = get_form_data(page.get("/letters/"), ".recovery-pause form")
+    pausing.pause(user=admin_user)
+
+    page.post(get_url("recovery_resume"), stale_form)
+    assert get_paused_sources().is_all
+
+    page.post(get_url("recovery_resume"), get_form_data(page.get("/letters/"), ".recovery-pause form"))
+    assert not get_paused_sources()
+
+
 def test_running_run_is_shown_as_paused(page, operator):
     run = create_run([create_letter()], state=RunState.RUNNING, started_at=timezone.now())
 
