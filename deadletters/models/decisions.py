@@ -53,7 +53,7 @@ class Decision(StrEnum):
     IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
     # This is not set aside, because alerts ignore such letters, and a forgotten pause would then hide outages.
-    RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("It waits until a person resumes recovery.")
+    RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("Nothing is sent until an operator resumes recovery.")
 
     # Open, and set aside.
     RUN_PAUSED = "run_paused", _SET_ASIDE, _("The run is paused until a person resumes or stops it.")

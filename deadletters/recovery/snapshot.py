@@ -59,8 +59,8 @@ WITH letters AS MATERIALIZED (
      LIMIT %s
 ), numbered AS (
     SELECT *, %s + row_number() OVER (
-           ORDER BY eta NULLS FIRST, turn, queue_position, dead_lettered_at, dead_letter_id) AS number
-      FROM (SELECT *, {{turn}} AS turn FROM letters) with_turns
+           ORDER BY eta NULLS FIRST, recoveries, queue_position, dead_lettered_at, dead_letter_id) AS number
+      FROM (SELECT *, {{recoveries}} AS recoveries FROM letters) counted
 ), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
@@ -79,7 +79,7 @@ SELECT count(*), array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS D
 
 # A build retry first sends the letters that have had the fewest recoveries, so that letters which can never succeed do
 # not use up its canaries after every deploy. The running maximum keeps a letter behind the earlier ones of its stream.
-_BUILD_RETRY_TURN_SQL = """
+_RECOVERIES_SQL = """
 max(recoveries_total) OVER (
     PARTITION BY coalesce(stream_id, dead_letter_id) ORDER BY queue_position, dead_lettered_at, dead_letter_id)
 """
@@ -208,7 +208,7 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
     params = [param for _, query_params in queries for param in query_params]
     count, sources = fetch_all(
-        _INSERT_ITEMS_SQL.format(selection=selection, turn=_BUILD_RETRY_TURN_SQL if run.is_build_retry else "0"),
+        _INSERT_ITEMS_SQL.format(selection=selection, recoveries=_RECOVERIES_SQL if run.is_build_retry else "0"),
         [run.sources, run.destination, *params, run.destination, MAX_ITEMS + 1, after, run.pk],
     )[0]
     if isinstance(scope, Letters):

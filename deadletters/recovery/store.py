@@ -132,7 +132,8 @@ def mark_canaries(run: RecoveryRun, count: int) -> None:
 
     In a destination that keeps the order, no type may overtake another, so its oldest letters are chosen.
     Letters that may not return get a canary of their own, so that other canaries do not pass for them.
-    A build retry prefers letters that have never been retried, whatever their type.
+    A build retry prefers letters that have never been retried, whatever their type. That preference does not apply to
+    letters that may not return, because the run would pause without their canary.
     """
     if count:
         params = {

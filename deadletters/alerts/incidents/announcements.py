@@ -167,7 +167,8 @@ def _update_tasks(incident: Incident, progress: Progress, now: datetime, *, is_p
     """Note on an incident the tasks for which a person is needed, and return those for which that is news."""
     named, called = set(incident.named_tasks), {*incident.named_tasks, *incident.overdue_tasks}
     # A task stays named during a retry after a deploy. Otherwise every deploy that does not fix it would be news.
-    still_named = progress.person_waits.keys() | (named & progress.deploy_retries & progress.failing_since.keys())
+    being_retried = progress.deploy_retries & progress.failing_since.keys()  # Leaves out muted and held letters.
+    still_named = progress.person_waits.keys() | (named & being_retried)
     overdue = [
         task
         for task, since in progress.failing_since.items()

@@ -108,6 +108,9 @@ def _describe_result(selection: bulk.Selection) -> str:
             selection.held,
         )
         sentences.append(held % {"count": f"{selection.held:,}"})
+        sentences.append(
+            _("Such a letter delays the automatic recoveries of its stream until you recover it or give it up.")
+        )
     if selection.stopped:
         stopped = _("Skipped %(count)s that an operator had stopped in the meantime.")
         sentences.append(stopped % {"count": f"{selection.stopped:,}"})

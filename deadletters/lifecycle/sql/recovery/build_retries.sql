@@ -20,8 +20,9 @@ BEGIN
                               AND o.last_seen_at > r.created_at));
 END $$;
 
--- Returns true if running a letter on p_build is a change of build. The letter failed at p_failed_at, on a build with
--- another name, p_failed_on. Takes no locks.
+-- Returns true if running a letter on p_build is a change of build. Takes no locks.
+--
+-- p_failed_on, p_failed_at: the build and time of the letter's latest failure. The caller has checked that the names differ.
 CREATE FUNCTION deadletters_has_build_changed(
     p_build deadletters_generations, p_failed_on text, p_failed_at timestamptz, p_now timestamptz
 ) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
