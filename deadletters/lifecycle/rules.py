@@ -32,7 +32,9 @@ CANARY_INTERVAL = timedelta(minutes=1)
 MAX_WAIT = timedelta(days=1)
 """How long automation waits for an error to clear before a letter needs a person."""
 RUNS_ONCE = "runs_once"
-"""The `source_reason` of a letter whose handler is not atomic and has one attempt. No default policy matches it.
+"""The `source_reason` of a letter whose handler may run only once. No default policy matches it.
+
+Such a handler has one attempt, and is either not atomic or a `django.tasks` function.
 
 Unlike a `SourceReason`, it goes with any `FailureReason`, so that a team's own policy can still select an outage.
 """

@@ -34,6 +34,7 @@ class FailedMessage:
         blocks_stream: Block the message's stream until the dead letter is resolved.
         may_have_secrets: False if the message need not be read to find secrets that the error quotes.
         runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
+        is_retry_forbidden: The cause is terminal only because the handler is not repeatable.
     """
 
     source: str
@@ -49,6 +50,7 @@ class FailedMessage:
     blocks_stream: bool = False
     may_have_secrets: bool = True
     runs_once: bool = False
+    is_retry_forbidden: bool = False
     message_type: str = ""
 
 

@@ -136,7 +136,8 @@ class Delivery:
         if handling.reason in OUTAGE_REASONS and (is_overdue or type(error) is TimeLimitExceeded):
             handling = replace(handling, reason=FailureReason.UNKNOWN)
         is_final = self.handler and not self.handler.is_repeatable and self.limits.max_attempts == 1
-        if is_final and handling.action is ErrorAction.RETRY:
+        is_retry_forbidden = bool(is_final) and handling.action is ErrorAction.RETRY
+        if is_retry_forbidden:
             handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=handling.reason)
         decision = decide(
             handling,
@@ -148,6 +149,7 @@ class Delivery:
         is_unconfirmed = is_publish and isinstance(error, PublishUnconfirmed)
         result = self.result(OutcomeKind.UNCONFIRMED if is_unconfirmed else decision.kind)
         result.attempts = attempts
+        result.is_retry_forbidden = is_retry_forbidden
         result.cause, result.reason, result.delay = _get_cause(decision.cause, error), decision.reason, decision.delay
         result.failure = failure = attribution(error)
         if hide := self.hide_secrets:
@@ -238,6 +240,7 @@ class Result:
         may_be_outage: The attempt lost a database connection or timed out. Only the drain loop can tell whether that
             was an outage or the message's own doing.
         is_deleted: The handler's transaction, which is still open, has already deleted the successful message.
+        is_retry_forbidden: The failure is terminal only because the handler is not repeatable.
     """
 
     delivery: Delivery
@@ -255,6 +258,7 @@ class Result:
     timeout: str | None = None
     may_be_outage: bool = False
     is_deleted: bool = False
+    is_retry_forbidden: bool = False
 
     @property
     def blocks_stream(self) -> bool:

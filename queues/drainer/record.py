@@ -175,6 +175,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         blocks_stream=result.blocks_stream,
         may_have_secrets=delivery.may_have_secrets,
         runs_once=delivery.runs_once,
+        is_retry_forbidden=result.is_retry_forbidden,
     )
     fallbacks = [
         result.failure and Failure(message=result.failure.message),

@@ -347,6 +347,8 @@ def _get_source_reason(message: FailedMessage) -> str | None:
         return SourceReason.TASK_INTERRUPTED  # The outcome is unknown, so the letter also gets a warning.
     if message.runs_once and message.cause is Cause.ATTEMPTS_EXHAUSTED:
         return RUNS_ONCE
+    if message.is_retry_forbidden:
+        return RUNS_ONCE  # Alerts must not take this failure for a `Terminal` that the application has raised.
     return None
 
 
