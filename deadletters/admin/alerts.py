@@ -11,6 +11,7 @@ from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.alerts.channels import AlertNotSent
 from deadletters.alerts.conditions import is_queue
+from deadletters.alerts.incidents.check import forget_notifications
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.base import permissions
@@ -24,7 +25,8 @@ from deadletters.triage.letters.queries.sources import get_source_choices
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
 KINDS_BY_FIELD = {
-    "scope": (),  # No condition needs these two, because they have defaults.
+    "scope": (),  # No condition needs these three, because they have defaults.
+    "emergency_threshold": (),
     "outage_minutes": (),
     "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
     "threshold": (AlertKind.SPIKE,),
@@ -100,12 +102,8 @@ class AlertRuleAdmin(AuditedAdmin):
 
     def save_model(self, request: HttpRequest, obj: AlertRule, form: Any, change: bool) -> None:
         super().save_model(request, obj, form, change)
-        if (
-            change and "channel" in form.changed_data and obj.kind == AlertKind.INCIDENT
-        ):  # The new channel has yet to hear who is needed.
-            obj.incidents.update(named_tasks=[], overdue_tasks=[], paged_queue="")
-            obj.stalls.all().delete()
-            obj.alerts.all().delete()
+        if change and "channel" in form.changed_data and obj.kind == AlertKind.INCIDENT:
+            forget_notifications(obj)
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST in request.POST:

@@ -1,27 +1,47 @@
-"""The rules that an installation gets once it has a channel named `default`."""
+"""The rules that an installation gets once it has a channel named `default` or `pager`."""
 
 from django.db import transaction
 
 from deadletters.alerts.channels import ACTOR
 from deadletters.audit import log
 from deadletters.conf import conf
-from deadletters.models import AlertKind, AlertRule
+from deadletters.models import AlertKind, AlertRule, IncidentScope
 from queues.db import fetch_value
 
 DEFAULT_CHANNEL = "default"
+PAGER_CHANNEL = "pager"
 DEFAULT_ALERTS = (AlertKind.INCIDENT, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR_SILENT)
 
 
 def create_default_alert_rules() -> None:
-    """Create rules for the default channel, unless there has ever been a rule. The audit log remembers deleted ones."""
-    if DEFAULT_CHANNEL not in conf().alert_channels:
+    """Create the rules of the two channels, unless the installation has ever had such rules.
+
+    The channels can be added in either order. A rule for any channel other than the pager counts as a rule for chat.
+    """
+    channels = conf().alert_channels
+    if DEFAULT_CHANNEL not in channels and PAGER_CHANNEL not in channels:
         return
     with transaction.atomic():
         if not fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.default_alert_rules'))"):
             return
-        if AlertRule.objects.exists() or log.has_recorded("alert_rule_added", "alert_rule_deleted"):
-            return
-        for kind in DEFAULT_ALERTS:
-            rule = AlertRule.objects.create(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
-            values = {"id": rule.pk, "name": rule.name, "kind": rule.kind, "channel": rule.channel}
-            log.record(actor=ACTOR, action="alert_rule_added", after=values)
+        used_channels = _list_used_channels()
+        if DEFAULT_CHANNEL in channels and used_channels <= {PAGER_CHANNEL}:
+            for kind in DEFAULT_ALERTS:
+                _create_rule(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
+        if PAGER_CHANNEL in channels and PAGER_CHANNEL not in used_channels:
+            _create_rule(name="Emergency", scope=IncidentScope.EMERGENCIES, channel=PAGER_CHANNEL)
+
+
+def _list_used_channels() -> set[str]:
+    """Return the channels that have ever had a rule. The audit log remembers the deleted and edited rules."""
+    channels = set(AlertRule.objects.values_list("channel", flat=True))
+    entries = log.select_entries("alert_rule_added", "alert_rule_changed", "alert_rule_deleted")
+    for before_and_after in entries.values_list("text__before__channel", "text__after__channel").distinct():
+        channels.update(filter(None, before_and_after))
+    return channels
+
+
+def _create_rule(**fields: str) -> None:
+    rule = AlertRule.objects.create(**fields)
+    values = {"id": rule.pk, "name": rule.name, "kind": rule.kind, "channel": rule.channel}
+    log.record(actor=ACTOR, action="alert_rule_added", after=values)

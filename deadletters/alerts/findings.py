@@ -13,16 +13,19 @@ from deadletters.models import AlertRule
 from queues.core.sources import SHORT_NAMES
 from queues.masking.text import mask_text
 
+EMERGENCY = "Emergency"
+ACTION_NEEDED = "Action needed"
 RETRYING = "Retrying automatically"
 PAUSED = "Waiting until recovery is resumed"
 BLOCKED = "Waiting for an earlier letter"
-SET_ASIDE = "Set aside"
-MOVING = "Moving again"
+HELD = "Held or muted"
 RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
 """Only for work that is finished."""
-WITHOUT_PERSON = (RETRYING, PAUSED, BLOCKED, SET_ASIDE, MOVING, RESOLVED, NO_ACTION)
-"""The actions that ask nothing of the reader. A summary takes the first that any of its findings has."""
+WITHOUT_PERSON = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION)
+"""The actions that ask nothing of the reader."""
+BY_URGENCY = (EMERGENCY, ACTION_NEEDED, *WITHOUT_PERSON)
+"""A summary takes the first of these actions that any of its findings has."""
 MAX_SEPARATE = 5
 """If one check of a rule has more findings of one topic, it sends a summary instead."""
 MAX_TITLE_LENGTH = 200
@@ -38,10 +41,11 @@ class Finding:
         action: What the reader must do, or one of WITHOUT_PERSON. It is not shown if there are `waits`.
         waits: The tasks whose letters need a person, each with the sentence that says why. Both are masked.
         sample: An error message.
+        lanes: The masked message types, destinations or perspectives, which a summary lists.
         topic: A summary counts the findings with this noun phrase.
         counts: Numbers of letters by what has become of them, which a summary adds up.
         retry_at: With RETRYING, when a retry is due, if that is known.
-        calls_at: With RETRYING or PAUSED, when the rule asks for action if the work is unfinished.
+        escalates_at: With RETRYING or PAUSED, when the incident becomes an emergency if the work is unfinished.
         is_success: Everything has been recovered. For a pager, this resolves `key`.
     """
 
@@ -53,10 +57,11 @@ class Finding:
     sample: str = ""
     path: str = ""
     sources: Sequence[str] = ()
+    lanes: Sequence[str] = ()
     topic: str = "alerts"
     counts: Mapping[str, int] = field(default_factory=dict)
     retry_at: datetime | None = None
-    calls_at: datetime | None = None
+    escalates_at: datetime | None = None
     is_success: bool = False
 
 
@@ -75,18 +80,20 @@ def summarize(findings: Sequence[Finding], *, path: str) -> Iterator[Finding]:
 
 def _combine(findings: Sequence[Finding], path: str) -> Finding:
     lines = [*(each.summary for each in findings[:MAX_SEPARATE]), "…"]
+    if lanes := dict.fromkeys(lane for each in findings for lane in each.lanes):
+        lines.append(f"Affected: {', '.join(lanes)}")
     actions = {each.action for each in findings}
     if counts := sum((Counter(each.counts) for each in findings), Counter[str]()):
         lines.insert(0, f"{format_letters(counts.total())}: {format_counts(counts)}.")
     return Finding(
         key="",
-        action=next((action for action in WITHOUT_PERSON if action in actions), findings[0].action),
+        action=next((action for action in BY_URGENCY if action in actions), findings[0].action),
         waits={task: sentence for each in findings for task, sentence in each.waits.items()},
         summary=f"{len(findings):,} {findings[0].topic}",
         detail="\n".join(lines),
         path=path,
         retry_at=min((each.retry_at for each in findings if each.retry_at), default=None),
-        calls_at=min((each.calls_at for each in findings if each.calls_at), default=None),
+        escalates_at=min((each.escalates_at for each in findings if each.escalates_at), default=None),
         is_success=all(each.is_success for each in findings),
     )
 
@@ -119,8 +126,8 @@ def _describe_retry(finding: Finding) -> str:
     sentences = []
     if finding.retry_at:
         sentences.append(f"A retry is due at {format_time(finding.retry_at)}.")
-    if finding.calls_at:
-        sentences.append(f"Work that is unfinished at {format_time(finding.calls_at)} will need a person.")
+    if finding.escalates_at:
+        sentences.append(f"Work that is unfinished at {format_time(finding.escalates_at)} will become an emergency.")
     return " ".join(sentences)
 
 

@@ -12,9 +12,8 @@ from deadletters.alerts import channels
 from deadletters.alerts.channels import Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, is_queue
 from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.alerts.findings import NO_ACTION, RESOLVED, Finding, build_notification, summarize
-from deadletters.alerts.incidents.announcements import check_incidents
-from deadletters.alerts.stalls.announcements import check_stalls, finish_stalls, list_paged_lanes
+from deadletters.alerts.findings import EMERGENCY, NO_ACTION, RESOLVED, Finding, build_notification, summarize
+from deadletters.alerts.incidents.check import BEAT, check_incidents
 from deadletters.base.rights import AllowedSources, describe_sources
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
@@ -28,7 +27,6 @@ from queues.upkeep import periodic
 log = get_logger(__name__)
 
 CHECK_INTERVAL_SECONDS = 30
-BEAT = "beat"
 REARM_AFTER = timedelta(minutes=15)
 """How long a condition must be false before it can alert again. This keeps a borderline value from flapping."""
 REARM_AFTER_BY_KIND: Mapping[str, timedelta] = {AlertKind.RUN_STOPPED: EVENT_WINDOW}
@@ -74,9 +72,7 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
 def _check_rule(rule: AlertRule, send: Sender) -> int:
     now, is_pager = database_now(), channels.is_pager(rule.channel)
     if rule.kind == AlertKind.INCIDENT:
-        findings = [*_check_beat(rule, now), *check_stalls(rule, now, is_pager=is_pager)]
-        findings += check_incidents(rule, now, is_pager=is_pager, paged_lanes=list_paged_lanes(rule, now))
-        findings += finish_stalls(rule)
+        findings = [*_check_beat(rule, now), *check_incidents(rule, now, is_pager=is_pager)]
     else:
         findings = _check_condition(rule, now, is_pager=is_pager)
     if not is_pager:  # A summary has no key by which to resolve it.
@@ -112,7 +108,7 @@ def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
         return [Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path, is_success=True)]
     rule.alerts.create(key=BEAT, last_seen_at=now)
     detail = "Start it again. Until then, the workers retry and recover messages, but your own schedules do not run."
-    return [Finding(key=BEAT, action="Action needed", summary="Celery beat has stopped", detail=detail, path=path)]
+    return [Finding(key=BEAT, action=EMERGENCY, summary="Celery beat has stopped", detail=detail, path=path)]
 
 
 def _check_condition(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:

@@ -155,8 +155,13 @@ def record_many(
 
 def has_recorded(*actions: str) -> bool:
     """Return True if the log has an entry of one of these actions. Entries are never deleted."""
+    return select_entries(*actions).exists()
+
+
+def select_entries(*actions: str) -> QuerySet[OperatorAction]:
+    """Return the entries of these actions."""
     entries = OperatorAction.objects.alias(action_prefix=Left("action", NAME_PREFIX))  # The indexed expression.
-    return entries.filter(action_prefix__in=actions).exists()
+    return entries.filter(action_prefix__in=actions)
 
 
 def record_denied(request: HttpRequest) -> None:

@@ -52,6 +52,7 @@ SEARCHED_APPS = ("deadletters", "queues", "admin", "django_celery_beat")
 FREE_TEXT = {
     "admin.LogEntry": ["object_repr"],
     "deadletters.AlertRule": ["name"],
+    "deadletters.Incident": ["error_title", "lane"],
     "deadletters.RecoveryItem": ["reason_params"],
     "deadletters.RecoveryPolicy": ["name"],
     "deadletters.SourceWorker": ["warnings"],

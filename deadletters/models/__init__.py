@@ -1,7 +1,7 @@
 """The tables of letters, groups, recoveries, sources and alerts, and their choices. Start with `letters`."""
 
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
-from deadletters.models.alerts import Alert, AlertKind, AlertRule, Incident, IncidentLetter, IncidentScope, Stall
+from deadletters.models.alerts import Alert, AlertKind, AlertRule, Incident, IncidentMessage, IncidentScope
 from deadletters.models.api import IdempotencyKey, TokenName
 from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
 from deadletters.models.decisions import Decision, DecisionKind
@@ -74,7 +74,7 @@ __all__ = [
     "HourlyTotal",
     "IdempotencyKey",
     "Incident",
-    "IncidentLetter",
+    "IncidentMessage",
     "IncidentScope",
     "IndexVersion",
     "ItemState",
@@ -103,7 +103,6 @@ __all__ = [
     "SourceLimit",
     "SourceToken",
     "SourceWorker",
-    "Stall",
     "SubjectCount",
     "SubjectDelta",
     "SubjectRule",

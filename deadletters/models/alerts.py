@@ -1,9 +1,8 @@
 """Alert rules, and what they have notified about."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from uuid import uuid4
 
-from django.contrib.postgres.fields import ArrayField
 from django.core.validators import MaxValueValidator, MinValueValidator
 from django.db import models
 from django.db.models.functions import Now
@@ -26,7 +25,7 @@ class AlertKind(models.TextChoices):
 class IncidentScope(models.TextChoices):
     ALL = "all", _("All incidents")
     NEW = "new", _("Only new errors and regressions")
-    NEEDS_PERSON = "needs_person", _("Only those that need a person")
+    EMERGENCIES = "needs_person", _("Only emergencies")
 
 
 class AlertRule(models.Model):
@@ -62,12 +61,19 @@ class AlertRule(models.Model):
         validators=[MinValueValidator(1), MaxValueValidator(100_000)],
         help_text=_("For a spike, the number of letters of one group within the window."),
     )
+    emergency_threshold = models.PositiveIntegerField(
+        "failed messages for an emergency",
+        default=2,
+        db_default=2,
+        validators=[MinValueValidator(1), MaxValueValidator(100)],
+        help_text=_("An incident is an emergency once this many messages of one type fail with an unexpected error."),
+    )
     outage_minutes = models.PositiveIntegerField(
-        "call a person after (minutes)",
+        "minutes of outage for an emergency",
         default=DEFAULT_OUTAGE_MINUTES,
         db_default=DEFAULT_OUTAGE_MINUTES,
         validators=[MinValueValidator(1), MaxValueValidator(525_600)],
-        help_text=_("The minutes that an incident or an outage gets to clear by itself. Retries go on."),
+        help_text=_("An incident is an emergency once an outage has lasted this long. Retries continue."),
     )
     channel_worked_at = models.DateTimeField(null=True, editable=False)  # When the channel last accepted an alert.
     is_enabled = models.BooleanField("enabled", default=True)
@@ -89,7 +95,7 @@ class Alert(models.Model):
     """Records that a rule has notified about `key`, such as a group, so that it does not do so again.
 
     The row is deleted once the condition has been false for a while, which rearms the rule. A rule about incidents
-    has a row while beat is stopped, and one for each queue whose page is open. `last_seen_at` is then the row's start.
+    has a row while beat is stopped, and one for each open page. It never updates their `last_seen_at`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -103,111 +109,138 @@ class Alert(models.Model):
         default_permissions = ()
         constraints = [models.UniqueConstraint(name="deadletters_alerts_unique", fields=["rule", "key"])]
 
+    @property
+    def opened_at(self) -> datetime:
+        """When the row was created, if it is a page."""
+        return self.last_seen_at
+
+
+class IncidentCategory(models.TextChoices):
+    """The sort of problem, which decides when it becomes an emergency."""
+
+    OUTAGE = "outage"  # A classifier blames a dependency, or a policy recovers the failure.
+    TERMINAL = "terminal"  # The application has raised `Terminal`, or a classifier has declared the error permanent.
+    ERROR = "error"  # Any other failure, which is usually a bug.
+    NOT_DRAINED = "not_drained"  # No worker attempts a lane's due messages. Such an incident has no `IncidentMessage`.
+
+
+class Severity(models.IntegerChoices):
+    NONE = 0
+    RETRYING = 1
+    NEEDS_ATTENTION = 2
+    EMERGENCY = 3
+
+
+class Emergency(models.TextChoices):
+    """Why an incident pages. `alerts.incidents.rules` has the conditions."""
+
+    ERRORS = "errors"
+    OUTAGE = "outage"
+    NOT_DRAINED = "not_drained"
+    TERMINAL_LETTERS = "terminal_letters"
+    BLOCKED = "blocked"
+
 
 class Incident(models.Model):
-    """One outage of a group, among the letters of a rule's source and task. See `alerts.incidents`.
+    """One wave of an error in one lane, and what a rule has said about it. See `alerts.incidents`.
+
+    A finished incident is kept until the next wave replaces it, to tell that the error is not new.
 
     Attributes:
-        last_failed_at: When its last new failure arrived. None if it is no outage, and only watches older letters.
-        is_new_error: The rule's source and task had never failed in the group.
-        regressed_at: The time of the group's latest regression that the rule has seen.
-        named_tasks: The tasks that have been named as needing a person, and still do. Not masked.
-        overdue_tasks: Those for which a person has been called, although automation has their letters.
-        called_groups: The groups that those letters are in. The overview lists them as needing a person.
-        paged_queue: If a person has been called through the page of a stall, its source. See `alerts.stalls`.
-        announced_letters: The number of its letters when its start or its growth was last announced.
-        due_at: When to read its letters again. None once it has ended and all of them are finished.
+        source: The `source_table` of its letters.
+        lane: The message type, task, destination or perspective. Not masked.
+        fingerprint: The fingerprint of its first failure. Empty if the lane is unreachable or not drained.
+        error_title: The name of a queued message's error, which may not have a group.
+        last_failed_at: When its newest message began to fail. See also `has_new_failures`.
+        is_new_error: The rule's source and task had never failed with this error.
+        regressed_at: When the rule last noticed a regression of the error, in this or an earlier incident.
+        recurrences: The number of announced incidents of the error that came before it without a quiet period.
+        severity, emergency: The verdict of the last check. `emergency` is empty below `Severity.EMERGENCY`.
+        page: The open page of an emergency. A rule for chat records pages too, but does not send them.
+        notified_at: When chat last heard of the error in this lane, in this or an earlier incident.
+        announced_size: The number of its messages at its last notification, or 0 if there has been none.
+        outcomes: The number of its finished letters, by `facts.Outcome`.
+        due_at: When to read its messages again. None once the incident is finished.
     """
 
     id = models.UUIDField(primary_key=True, default=uuid4)
     rule = models.ForeignKey(AlertRule, models.CASCADE, db_index=False, related_name="incidents")
-    group_id = models.UUIDField()
+    source = models.TextField(default="")
+    lane = models.TextField(default="")
+    category = models.TextField(choices=IncidentCategory, default=IncidentCategory.ERROR)
+    fingerprint = models.CharField(max_length=16, default="")
+    error_title = models.TextField(default="")
     started_at = models.DateTimeField()
     last_failed_at = models.DateTimeField(null=True)
     is_new_error = models.BooleanField(default=False)
     regressed_at = models.DateTimeField(null=True)
-    is_announced = models.BooleanField(default=False)
-    has_ended = models.BooleanField(default=False)
-    named_tasks = ArrayField(models.TextField(), default=list)
-    overdue_tasks = ArrayField(models.TextField(), default=list)
-    called_groups = ArrayField(models.UUIDField(), default=list, db_default=[])
-    paged_queue = models.TextField(default="")
-    announced_letters = models.BigIntegerField(default=0)
+    recurrences = models.IntegerField(default=0)
+    severity = models.IntegerField(choices=Severity, default=Severity.NONE)
+    emergency = models.TextField(choices=Emergency, default="")
+    page = models.ForeignKey(Alert, models.SET_NULL, null=True, db_index=False, related_name="incidents")
+    notified_at = models.DateTimeField(null=True)
+    announced_size = models.BigIntegerField(default=0)
+    outcomes = models.JSONField(default=dict)
     due_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "deadletters_incidents"
         required_db_vendor = "postgresql"
         default_permissions = ()
-        indexes = [models.Index(name="deadletters_incidents_group", fields=["rule", "group_id", "started_at"])]
+        indexes = [
+            models.Index(name="deadletters_incidents_error", fields=["rule", "fingerprint"]),
+            models.Index(name="deadletters_incidents_page", fields=["page"]),
+        ]
 
     @property
-    def has_called(self) -> bool:
-        """True if a person has been called, and is still needed."""
-        return bool(self.named_tasks or self.overdue_tasks)
+    def has_new_failures(self) -> bool:
+        """False if the incident only watches older letters, for example after a recovery of them has failed."""
+        return self.last_failed_at is not None
+
+    @property
+    def is_announced(self) -> bool:
+        return self.announced_size > 0
+
+    @property
+    def is_finished(self) -> bool:
+        return self.due_at is None
+
+    @property
+    def is_regression(self) -> bool:
+        return self.regressed_at is not None and self.regressed_at >= self.started_at
 
 
-class IncidentLetter(models.Model):
-    """A letter of an incident. A trigger adds the row, and the next check of the rule sets `incident`.
+class IncidentMessage(models.Model):
+    """A letter or a queued message of an incident. The check that finds the message finished deletes the row.
 
-    The row outlives its letter, so that the end of the incident can account for a deleted one.
+    For a letter, a trigger adds the row, and the next check of the rule sets `incident`.
 
     Attributes:
-        failed_at: When a new failure arrived. None if a recovery has failed, or the system has held the letter.
-        first_failed_at: When we first saw it fail. In the built-in queues, that is its message's first failed attempt.
+        message_id: Set if the message was still queued when it joined the incident.
+        failed_at: When the letter arrived. None if it is no new failure: a recovery has failed, or it has been held.
+        first_failed_at: When the message began to fail. For an imported or `Terminal` letter, this is its arrival.
     """
 
     id = models.BigAutoField(primary_key=True)
     rule = models.ForeignKey(
-        AlertRule, models.DO_NOTHING, db_index=False, db_constraint=False, related_name="incident_letters"
+        AlertRule, models.DO_NOTHING, db_index=False, db_constraint=False, related_name="incident_messages"
     )
     incident = models.ForeignKey(
         Incident, models.DO_NOTHING, null=True, db_index=False, db_constraint=False, related_name="+"
     )
-    dead_letter_id = models.UUIDField()
+    dead_letter_id = models.UUIDField(null=True)
+    message_id = models.UUIDField(null=True)
     failed_at = models.DateTimeField(null=True)
     first_failed_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "deadletters_incident_letters"
+        db_table = "deadletters_incident_messages"
         required_db_vendor = "postgresql"
         default_permissions = ()
         indexes = [
             models.Index(name="deadletters_incident_members", fields=["rule", "incident", "id"]),
             models.Index(name="deadletters_incident_letter", fields=["dead_letter_id"]),
+            models.Index(
+                name="deadletters_incident_queued", fields=["message_id"], condition=models.Q(message_id__isnull=False)
+            ),
         ]
-
-
-class Stall(models.Model):
-    """A lane of a built-in queue that has failing or overdue work and no success, as one rule sees it.
-
-    The row is created as soon as a check sees such work, and is announced after five minutes. See `alerts.stalls`.
-
-    Attributes:
-        lane: The message type, destination or perspective. Not masked.
-        started_at: When its work began to fail or wait, or else its last success or the rule's start, if later.
-        is_partial: Other messages of the lane succeed, but some have been failing for the rule's `outage_minutes`, or
-            are left from a stall that has called a person.
-        first_seen_at: When a check first saw it.
-        called_at: When the rule said that it needs a person.
-        called_groups: From then on, the groups of its unfinished letters. The overview lists them as needing a person.
-        has_ended: It has had a success, or has no work left. The same check deletes the row.
-    """
-
-    id = models.BigAutoField(primary_key=True)
-    rule = models.ForeignKey(AlertRule, models.CASCADE, db_index=False, related_name="stalls")
-    source = models.TextField()
-    lane = models.TextField()
-    started_at = models.DateTimeField()
-    is_partial = models.BooleanField(default=False)
-    first_seen_at = models.DateTimeField()
-    is_announced = models.BooleanField(default=False)
-    called_at = models.DateTimeField(null=True)
-    called_groups = ArrayField(models.UUIDField(), default=list, db_default=[])
-    has_ended = models.BooleanField(default=False)
-
-    class Meta:
-        db_table = "deadletters_stalls"
-        required_db_vendor = "postgresql"
-        default_permissions = ()
-        indexes = [models.Index(name="deadletters_stalls_queue", fields=["rule", "source"])]

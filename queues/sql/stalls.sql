@@ -1,4 +1,4 @@
--- Finding the lanes of {{work}} whose messages fail or wait. deadletters/alerts/stalls decides which have stalled.
+-- Finding the lanes of {{work}} whose messages fail or wait. deadletters/alerts/incidents decides which to report.
 
 -- Returns the messages of a queue that could run next: unordered ones, and the first of each stream that no letter
 -- blocks. Of each lane, it reads the p_limit that have been due longest, and the last p_limit that are due by p_until.
@@ -49,11 +49,13 @@ END $$;
 -- state: 'unreachable' if the destination's circuit has seen it fail, 'failing', 'running' or 'waiting'.
 -- message_id: the oldest of the messages. since: when it began to fail, if the log tells, or when the first became due.
 -- due_at: when the first can run, or NULL if one is running. last_due_at: the same, but for the last if they are failing.
+-- failed_ids: the first and the last p_id_limit of the messages that are unreachable, or began to fail by p_failed_by.
 -- Locks nothing.
 CREATE FUNCTION queues_inspect_lanes_{{work}}(
-    p_queue text, p_skipped text[], p_now timestamptz, p_until timestamptz, p_limit integer
+    p_queue text, p_skipped text[], p_now timestamptz, p_until timestamptz, p_limit integer,
+    p_failed_by timestamptz, p_id_limit integer
 ) RETURNS TABLE (
-    lane text, state text, failure_reason integer, message_id uuid, since timestamptz, due_at timestamptz, last_due_at timestamptz
+    lane text, state text, message_id uuid, since timestamptz, due_at timestamptz, last_due_at timestamptz, failed_ids uuid[]
 ) LANGUAGE plpgsql STABLE{{planned}} AS $$
 #variable_conflict use_column
 DECLARE
@@ -65,8 +67,9 @@ BEGIN
         RETURN;  -- The usual case. Planning the query would take longer than the rest of the check.
     END IF;
     RETURN QUERY
-    WITH messages AS (
-        SELECT n.*, w.position, w.cycle, w.scheduled_for, w.failure_reason, w.error, {{lane}}::text AS lane,
+    WITH messages AS MATERIALIZED (  -- Otherwise the grouping would sort whole tracebacks.
+        SELECT n.*, w.position, w.cycle, w.scheduled_for, w.failure_reason, w.failing_since, {{lane}}::text AS lane,
+               split_part(substr(w.error, 1, 200), ':', 1) AS error_class,  -- A stored error begins with its class.
                greatest(w.scheduled_for, CASE WHEN c.state <> 'closed' THEN c.retry_at END) AS due_at,
                CASE WHEN w.dead_letter_id IS NOT NULL THEN CASE WHEN n.is_running THEN 'running' END
                     WHEN c.failures > 0 AND (w.releases > 0 OR c.state <> 'closed' AND w.scheduled_for <= p_now)
@@ -82,13 +85,15 @@ BEGIN
         SELECT m.lane, m.state, CASE WHEN m.state = 'failing' THEN m.failure_reason END AS failure_reason,
                (array_agg(m.message_id ORDER BY m.position))[1] AS message_id, (array_agg(m.cycle ORDER BY m.position))[1] AS cycle,
                min(m.scheduled_for) AS scheduled_for, CASE WHEN NOT bool_or(m.is_running) THEN min(m.due_at) END AS due_at,
-               CASE WHEN m.state = 'failing' THEN max(m.due_at) ELSE min(m.due_at) END AS last_due_at
+               CASE WHEN m.state = 'failing' THEN max(m.due_at) ELSE min(m.due_at) END AS last_due_at,
+               array_agg(m.message_id ORDER BY m.position)
+                   FILTER (WHERE m.state = 'unreachable' OR m.state = 'failing' AND m.failing_since <= p_failed_by) AS failed_ids
           FROM messages m
          WHERE m.state IS NOT NULL AND m.lane <> ALL (p_skipped)
-         -- A stored error begins with its class.
-         GROUP BY 1, 2, 3, CASE WHEN m.state = 'failing' THEN split_part(left(m.error, 200), ':', 1) END
+         GROUP BY 1, 2, 3, CASE WHEN m.state = 'failing' THEN m.error_class END
     )
-    SELECT k.lane, k.state, k.failure_reason, k.message_id,
-           least(queues_get_failing_since('{{work}}', k.message_id, k.cycle), k.scheduled_for, p_now), k.due_at, k.last_due_at
-      FROM kinds k ORDER BY 1, 5;
+    SELECT k.lane, k.state, k.message_id,
+           least(queues_get_failing_since('{{work}}', k.message_id, k.cycle), k.scheduled_for, p_now), k.due_at, k.last_due_at,
+           coalesce(k.failed_ids[:p_id_limit] || k.failed_ids[cardinality(k.failed_ids) - p_id_limit + 1:], '{}')
+      FROM kinds k ORDER BY 1, 4;
 END $$;

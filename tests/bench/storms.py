@@ -56,7 +56,7 @@ class Probes:
         groups = GroupFingerprint.objects.filter(
             fingerprint__in=list(letters.values_list("error_fingerprint", flat=True))
         )
-        return Incident.objects.filter(group_id__in=groups.values("group"), is_announced=True).exists()
+        return Incident.objects.filter(fingerprint__in=groups.values("fingerprint"), announced_size__gt=0).exists()
 
     def measure(self, should_send: Callable[[], bool]) -> dict[str, list[float]]:
         """Send failures while `should_send` is true. Return the seconds that they took to reach each stage."""

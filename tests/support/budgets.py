@@ -16,7 +16,7 @@ AMPLE_SECONDS = 600
 """A budget that no test uses up, because the test would time out first."""
 
 _BUDGETS = (
-    "deadletters.alerts.incidents.announcements.CHECK_SECONDS",
+    "deadletters.alerts.incidents.check.CHECK_SECONDS",
     "deadletters.client.sending.reporter.SEND_SECONDS",
     "deadletters.client.sending.unsent.READ_SECONDS",
     "deadletters.connectors.celery.reception.WRITE_TIMEOUT_SECONDS",

@@ -1,6 +1,7 @@
 """A clock that moves only when a test says so, for tests that keep the default attempts, delays and policies."""
 
 from collections import defaultdict
+from dataclasses import dataclass
 from datetime import timedelta
 
 from django.apps import apps
@@ -43,6 +44,15 @@ def advance(**duration: float) -> None:
     circuits.reset()  # A process also suspends a destination for a few seconds.
 
 
+@dataclass
+class Page:
+    """An incident on a pager, with the notification that opened it. The times are minutes of a `Timeline`."""
+
+    notification: Notification
+    opened_at: int
+    resolved_at: int | None = None
+
+
 class Timeline:
     """Does the work of a worker and beat minute by minute, and keeps each channel's notifications with their minute."""
 
@@ -80,3 +90,17 @@ class Timeline:
     def get_pages(self) -> list[tuple[int, str]]:
         """Return the minute and the action, "trigger" or "resolve", of each event that the pager has received."""
         return [(minute, "resolve" if each.is_success else "trigger") for minute, each in self.sent["pager"]]
+
+    def list_opened_pages(self) -> list[Page]:
+        """Return the pages that woke an operator. Like PagerDuty, ignore a trigger whose key is already open."""
+        pages = []
+        open_pages: dict[str, Page] = {}
+        for minute, notification in self.sent["pager"]:
+            is_open = notification.key in open_pages
+            if notification.is_success and is_open:
+                open_pages.pop(notification.key).resolved_at = minute
+            elif not notification.is_success and not is_open:
+                page = Page(notification, opened_at=minute)
+                open_pages[notification.key] = page
+                pages.append(page)
+        return pages

@@ -108,12 +108,9 @@ def check_alerts() -> list[Notification]:
     return notifications
 
 
-def get_gist(title: str, body: str) -> tuple[str, str]:
-    """Return the tasks for which a notification about an incident asks for action, or "", and what has happened."""
-    action = re.match(
-        r"(?:No action needed|Retrying automatically|Set aside)\. |Action needed for (.+?)(?:\. |$)", title
-    )
-    event = re.search(r"(?:Incident|Left from)[\w ()]*(?=:)|\d+ incidents [\w ]+", f"{title}\n{body}")
-    assert action, title
-    assert event, body
-    return action[1] or "", event[0]
+def get_gist(title: str) -> tuple[str, str]:
+    """Return the tasks for which the title of an incident asks for action, or "", and what has happened."""
+    match = re.fullmatch(r"(?P<action>[\w ]+)\. (?P<event>Incident[\w ()]+): .* in (?P<tasks>.+)", title)
+    assert match, title
+    tasks = match["tasks"] if match["action"] in ("Emergency", "Action needed") else ""
+    return tasks, match["event"]

@@ -1,8 +1,12 @@
-"""Incidents: the outages of a group, as one alert rule sees them.
+"""The *Incident* condition, which tells chat about failures and pages only for emergencies.
 
-An incident starts when a group gets a new failure after a quiet hour. Failures of our own recoveries do not count. It
-ends when the group is quiet and automation has finished. Its unfinished letters are still watched after that.
+A *lane* is a message type, task, destination or perspective. An *incident* is one wave of an error in one lane, as one
+alert rule sees it. A message joins an incident while it is still being retried, and stays in it as a dead letter until
+its work is finished. An incident that becomes an *emergency* gets a *page*, which several incidents can share.
 
-A trigger notes each failure (`arrival/incidents.sql`), `assignment` gives it to an incident, `progress` reads what has
-become of an incident's letters, `announcements` decides what is news, and `texts` words it.
+A check has three steps, like an evaluation in Prometheus and Alertmanager. Start reading at `check`.
+
+1. Read the facts. `assignment` adds the new failures to incidents, and `reading` returns each incident's `facts`.
+2. Decide which incidents are firing. `rules` has only pure functions.
+3. Notify about the differences from the last check. `changes` finds them, and `texts` words them.
 """

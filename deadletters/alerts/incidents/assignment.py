@@ -1,126 +1,344 @@
-"""Give the letters that the triggers have noted to incidents. Callers lock the rule."""
+"""Add failing messages and new letters to incidents, and start the incidents that are missing. Callers lock the rule.
+
+A rule has at most one row for each message. The message keeps its incident when it becomes a letter or fails with
+another error, so it cannot open a second page.
+"""
 
 import time
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
-from uuid import UUID
+from typing import NamedTuple
 
-from django.db.models import DateTimeField, Func, OuterRef, Subquery
-from django.db.models.functions import Least
+from django.db.models import F
 
 from deadletters.alerts.conditions import get_settled_groups, matches_type
-from deadletters.conf import conf
-from deadletters.models import AlertRule, DeadLetter, FailureGroup, GroupAlias, GroupState, Incident, IncidentLetter
+from deadletters.alerts.incidents import rules
+from deadletters.alerts.incidents.errors import (
+    Categorizer,
+    QueuedError,
+    categorize_unreachable,
+    get_letter_facts,
+    load_queued_errors,
+)
+from deadletters.alerts.incidents.facts import LaneFacts, Outcome
+from deadletters.alerts.incidents.lanes import Lane, LaneKey, QueueState, read_lane_facts
+from deadletters.models import (
+    AlertRule,
+    FailureGroup,
+    GroupFingerprint,
+    GroupState,
+    Incident,
+    IncidentMessage,
+    ItemState,
+    RunKind,
+)
+from deadletters.models.alerts import Emergency, IncidentCategory
 from deadletters.triage.groups.queries import group_types, sources
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
-from queues.db import Row, fetch_all
+from queues.core.sources import OUTBOX, PERSPECTIVES
+from queues.db import Row, execute, fetch_all, uuid_array
+from queues.masking.text import mask_text
+from queues.models import ServiceInstance
 
 BATCH_SIZE = 5_000
+CONFIRMED_AFTER = timedelta(seconds=20)
+"""While there are workers, two checks must find a lane overdue. Work that has just been resumed looks overdue too."""
+UNREACHABLE_TITLE = "Destination unreachable"
+NOT_DRAINED_TITLE = "Overdue messages"
 
-_FIRST_FAILED_ATTEMPT = Subquery(
-    DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), origin__isnull=True).values(
-        at=Func("source_table", "source_id", "cycle", function="queues_get_failing_since", output_field=DateTimeField())
-    )
-)
-
-# A resolved group that has failed waits for the roll-up, which marks it as regressed.
-_UNASSIGNED_SQL = f"""
-SELECT n.id, n.dead_letter_id, n.failed_at, l.message_type, g.group_id,
-       g.state = 'resolved' AND n.failed_at IS NOT NULL AND EXISTS (
+# Reads the letters that the triggers have noted. `known` is the row that the message already has in an incident. Its
+# condition `rule_id + 0` keeps the planner from reading all rows of the rule.
+_NOTED_LETTERS_SQL = f"""
+SELECT n.id, n.dead_letter_id, n.failed_at, n.first_failed_at AS noted_at,
+       l.source_table, left(l.message_type, {MAX_TYPE_LENGTH}) AS message_type, l.cause, l.failure_reason,
+       l.source_reason, l.error_class, l.error_code, l.error_fingerprint AS fingerprint, g.group_id,
+       left(coalesce(CASE l.source_table WHEN '{OUTBOX}' THEN l.destination
+                                         WHEN '{PERSPECTIVES}' THEN l.perspective_name END,
+                     l.message_type), {MAX_TYPE_LENGTH}) AS lane,
+       CASE WHEN l.origin IS NULL AND known.id IS NULL
+            THEN queues_get_failing_since(l.source_table, l.source_id, l.cycle) END AS first_attempt_failed_at,
+       CASE WHEN n.failed_at IS NOT NULL AND g.state = '{GroupState.REGRESSED}'
+             AND l.dead_lettered_at >= greatest(coalesce(g.regressed_after, g.state_at), g.upgraded_at)
+            THEN g.state_at END AS regressed_at,
+       -- The roll-up has yet to mark the group as regressed.
+       g.state = '{GroupState.RESOLVED}' AND n.failed_at IS NOT NULL AND EXISTS (
            SELECT FROM deadletters_group_deltas d WHERE d.fingerprint = f.fingerprint) AS awaits_roll_up,
-       ARRAY(SELECT o.incident_id FROM deadletters_incident_letters o
-              WHERE o.dead_letter_id = n.dead_letter_id AND o.rule_id + 0 = n.rule_id AND o.incident_id IS NOT NULL
-       ) AS incident_ids
-  FROM (SELECT * FROM deadletters_incident_letters
+       n.failed_at IS NULL AND EXISTS (
+           SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+            WHERE i.item_id = l.current_item_id AND i.state = '{ItemState.FAILED_AGAIN}'
+              AND r.kind = '{RunKind.BUILD_RETRY}' OFFSET 0) AS failed_again_after_deploy,
+       n.failed_at IS NULL AND l.cause = 'operator' AND l.hold_reason IS NULL AND NOT EXISTS (
+           SELECT FROM queues_stream_blocks b WHERE b.dead_letter_id = l.dead_letter_id OFFSET 0
+       ) AS is_removed_without_block,
+       known.id AS known_id, known.incident_id AS known_incident_id
+  FROM (SELECT * FROM deadletters_incident_messages
          WHERE rule_id = %(rule_id)s AND incident_id IS NULL AND id > %(after)s ORDER BY id LIMIT %(limit)s) n
+  LEFT JOIN LATERAL (SELECT * FROM wh_dead_letters WHERE dead_letter_id = n.dead_letter_id LIMIT 1) l ON true
   LEFT JOIN LATERAL (
-       SELECT left(message_type, {MAX_TYPE_LENGTH}) AS message_type, error_fingerprint, error_fingerprint_version
-         FROM wh_dead_letters WHERE dead_letter_id = n.dead_letter_id LIMIT 1) l ON true
+       SELECT id, incident_id FROM deadletters_incident_messages
+        WHERE dead_letter_id = n.dead_letter_id AND rule_id + 0 = n.rule_id AND incident_id IS NOT NULL
+       UNION ALL
+       SELECT id, incident_id FROM deadletters_incident_messages queued
+        WHERE message_id = l.source_id AND rule_id + 0 = n.rule_id
+          AND (SELECT source FROM deadletters_incidents WHERE id = queued.incident_id) = l.source_table
+       LIMIT 1) known ON true
   LEFT JOIN deadletters_group_fingerprints f
          ON (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version)
   LEFT JOIN deadletters_failure_groups g USING (group_id)
  ORDER BY n.id
 """  # noqa: S608 - built from constants
 
+# A time that is NULL stays as it is.
+_UPDATE_ROWS_SQL = """
+UPDATE deadletters_incident_messages n
+   SET incident_id = new.incident_id, dead_letter_id = new.dead_letter_id,
+       first_failed_at = coalesce(new.first_failed_at, n.first_failed_at)
+  FROM unnest(%s::bigint[], %s::uuid[], %s::uuid[], %s::timestamptz[])
+       AS new(id, incident_id, dead_letter_id, first_failed_at)
+ WHERE n.id = new.id
+"""
 
-def is_quiet(incident: Incident, at: datetime) -> bool:
-    """Return True if the incident has had no new failure for the quiet hour before `at`."""
-    return not incident.last_failed_at or at >= incident.last_failed_at + timedelta(
-        seconds=conf().incident_quiet_seconds
-    )
+
+class IncidentKey(NamedTuple):
+    """Identifies the successive incidents of one error. `error` is a group's ID, or else a fingerprint."""
+
+    source: str
+    lane: str
+    category: str
+    error: str
+    has_new_failures: bool
 
 
-def assign_letters(rule: AlertRule, now: datetime, *, deadline: float) -> bool:
-    """Assign the rule's noted letters, and return False if some remain at `deadline`, a value of `time.monotonic()`.
+class Failure(NamedTuple):
+    """A message that needs an incident. `is_new` is False for an older letter; see `Incident.has_new_failures`."""
+
+    source: str
+    lane: str
+    category: IncidentCategory
+    fingerprint: str
+    first_failed_at: datetime
+    is_new: bool = True
+
+
+class LatestIncidents:
+    """Chooses the incidents for a batch of failures. Call `save` afterwards."""
+
+    def __init__(self, context: rules.Context, fingerprints: Collection[str], lanes: Mapping[LaneKey, LaneFacts]):
+        self.context = context
+        self.rule = context.rule
+        self.lanes = lanes
+        # A group has several fingerprints after a merge, or after an edit of the failing line.
+        group_ids = GroupFingerprint.objects.filter(fingerprint__in=fingerprints).values("group")
+        related = GroupFingerprint.objects.filter(group__in=group_ids).select_related("group")
+        self.groups = {each.fingerprint: each.group for each in related}
+        incidents = self.rule.incidents.filter(fingerprint__in={*fingerprints, *self.groups})
+        self.latest: dict[IncidentKey, Incident] = {}
+        self.regression_times: dict[str, datetime] = {}
+        for each in incidents.order_by(F("last_failed_at").asc(nulls_first=True)):
+            error = self._get_error(each.fingerprint)
+            self.latest[IncidentKey(each.source, each.lane, each.category, error, each.has_new_failures)] = each
+            if each.regressed_at:
+                self.regression_times[error] = max(
+                    each.regressed_at, self.regression_times.get(error, each.regressed_at)
+                )
+        self.known_errors = {key.error for key in self.latest if key.has_new_failures}
+        self.changed: set[Incident] = set()
+        self.replaced: set[Incident] = set()
+
+    def _get_error(self, fingerprint: str) -> str:
+        group = self.groups.get(fingerprint)
+        return str(group.pk) if group else fingerprint
+
+    def add(self, failure: Failure) -> Incident:
+        """Return the incident to which a failure belongs. It may be new."""
+        error = self._get_error(failure.fingerprint)
+        key = IncidentKey(failure.source, failure.lane, failure.category, error, failure.is_new)
+        incident = self.latest.get(key)
+        if incident is None or not self._continues(incident, failure):
+            incident = self.latest[key] = self._start(failure, previous=incident)
+        incident.started_at = min(incident.started_at, failure.first_failed_at)
+        if incident.last_failed_at:
+            incident.last_failed_at = max(incident.last_failed_at, failure.first_failed_at)
+        self.changed.add(incident)
+        return incident
+
+    def _continues(self, incident: Incident, failure: Failure) -> bool:
+        if incident.is_finished:
+            return False
+        if incident.category == IncidentCategory.TERMINAL and incident.emergency:
+            # Once the burst has subsided, the everyday letters of its error must not keep its page open.
+            return incident in self.changed or self._has_terminal_burst(incident)
+        return rules.continues(
+            incident, failure.first_failed_at, self.lanes[failure.source, failure.lane], self.context
+        )
+
+    def _has_terminal_burst(self, incident: Incident) -> bool:
+        """Return True if a lane is still at half the rate that pages. The margin keeps the page from flapping."""
+        bursts = self.rule.incidents.filter(
+            source=incident.source, lane=incident.lane, emergency=Emergency.TERMINAL_LETTERS
+        )
+        recent = self.rule.incident_messages.filter(
+            incident__in=bursts, first_failed_at__gt=self.context.now - rules.WINDOW
+        )
+        minimum = rules.MANY // 2
+        return recent[:minimum].count() == minimum
+
+    def _start(self, failure: Failure, *, previous: Incident | None) -> Incident:
+        incident = Incident(
+            rule=self.rule,
+            source=failure.source,
+            lane=failure.lane,
+            category=failure.category,
+            fingerprint=failure.fingerprint,
+            started_at=failure.first_failed_at,
+            last_failed_at=failure.first_failed_at if failure.is_new else None,
+            regressed_at=self.regression_times.get(self._get_error(failure.fingerprint)),
+            due_at=self.rule.created_at,  # Ahead of the others, which take turns if one check cannot read them all.
+        )
+        if previous:
+            incident.notified_at = previous.notified_at
+            if not rules.is_quiet(previous, failure.first_failed_at, self.context):
+                incident.recurrences = previous.recurrences + int(previous.is_announced)
+            if previous.is_finished:
+                self.replaced.add(previous)
+        elif failure.is_new and (group := self.groups.get(failure.fingerprint)):
+            incident.is_new_error = str(group.pk) not in self.known_errors and _is_new_error(self.rule, group)
+        return incident
+
+    def save(self) -> None:
+        Incident.objects.bulk_create(
+            self.changed,
+            update_conflicts=True,
+            unique_fields=["id"],
+            update_fields=["started_at", "last_failed_at", "error_title"],
+        )
+        Incident.objects.filter(pk__in=[incident.pk for incident in self.replaced]).delete()
+
+
+def assign_queued_messages(
+    context: rules.Context, source: str, lane: Lane, lane_facts: LaneFacts, categorizer: Categorizer
+) -> None:
+    """Add a lane's failing messages to incidents, unless they already have one."""
+    rule = context.rule
+    candidates = {message_id: messages for messages in lane.failing for message_id in messages.failed_ids}
+    known = rule.incident_messages.filter(message_id__in=candidates, incident__source=source)
+    errors = load_queued_errors(source, candidates.keys() - set(known.values_list("message_id", flat=True)))
+    failures = []
+    for error in errors.values():
+        messages = candidates[error.message_id]
+        if not _covers(rule, lane, error):
+            continue
+        if messages.state == QueueState.UNREACHABLE:
+            failures.append((Failure(source, lane.name, categorize_unreachable(lane.name), "", messages.since), error))
+        elif error.failing_since:
+            category = categorizer.get_category(error.facts)
+            failures.append((Failure(source, lane.name, category, error.fingerprint.value, error.failing_since), error))
+    if not failures:
+        return
+
+    fingerprints = {failure.fingerprint for failure, _error in failures}
+    incidents = LatestIncidents(context, fingerprints, {(source, lane.name): lane_facts})
+    rows = []
+    for failure, error in sorted(failures, key=lambda pair: pair[0].first_failed_at):
+        incident = incidents.add(failure)
+        if not incident.error_title:
+            incident.error_title = mask_text(error.hide_secrets().title) if failure.fingerprint else UNREACHABLE_TITLE
+        row = IncidentMessage(
+            rule=rule, incident=incident, message_id=error.message_id, first_failed_at=failure.first_failed_at
+        )
+        rows.append(row)
+    incidents.save()
+    IncidentMessage.objects.bulk_create(rows)
+
+
+def _covers(rule: AlertRule, lane: Lane, error: QueuedError) -> bool:
+    """Return True if the rule's task selects a queued message, by its type, destination or perspective."""
+    return not rule.message_type or matches_type(rule, lane.name) or matches_type(rule, error.facts.message_type)
+
+
+def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) -> None:
+    """Start the incident of an overdue lane, unless it has one."""
+    rule, now = context.rule, context.now
+    key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
+    if rule.created_at > now - rules.LASTING or rule.incidents.filter(**key, due_at__isnull=False).exists():
+        return
+    oldest = load_queued_errors(source, [messages.message_id for messages in lane.messages])
+    if any(_covers(rule, lane, error) for error in oldest.values()):
+        due_at = now + CONFIRMED_AFTER if ServiceInstance.objects.live().exists() else now
+        rule.incidents.create(**key, error_title=NOT_DRAINED_TITLE, started_at=now, last_failed_at=now, due_at=due_at)
+
+
+def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline: float) -> None:
+    """Assign the letters that the triggers have noted, until `deadline`, a value of `time.monotonic()`.
 
     A letter that has no group yet is left to a later check.
     """
-    _follow_groups(rule)
-    params = {"rule_id": rule.pk, "after": 0, "limit": BATCH_SIZE}
-    while rows := fetch_all(_UNASSIGNED_SQL, params):
-        _assign_batch(rule, rows, now)
-        if len(rows) < BATCH_SIZE:
+    params = {"rule_id": context.rule.pk, "after": 0, "limit": BATCH_SIZE}
+    while rows := fetch_all(_NOTED_LETTERS_SQL, params):
+        _assign_batch(context, _discard_needless(context.rule, rows), categorizer)
+        if len(rows) < BATCH_SIZE or time.monotonic() >= deadline:
             break
-        if time.monotonic() >= deadline:
-            return False
         params["after"] = rows[-1].id
-    return True
 
 
-def _follow_groups(rule: AlertRule) -> None:
-    """Move the incidents of merged groups to their target, and forget the finished ones of deleted groups."""
-    target = Subquery(GroupAlias.objects.filter(pk=OuterRef("group_id")).values("group"))
-    rule.incidents.filter(group_id__in=GroupAlias.objects.values("pk")).update(group_id=target)
-    rule.incidents.filter(due_at=None).exclude(group_id__in=FailureGroup.objects.values("pk")).delete()
-
-
-def _assign_batch(rule: AlertRule, rows: Sequence[Row], now: datetime) -> None:
-    names = {row.message_type for row in rows} - {None}  # A deleted letter has none.
-    covered = {name for name in names if matches_type(rule, name)}
-    groups = get_settled_groups().in_bulk({row.group_id for row in rows} - {None})
-    failed_ids = {row.dead_letter_id for row in rows if row.failed_at}
-    by_group, needless_ids = defaultdict(list), []
+def _discard_needless(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
+    """Delete the noted rows that need no incident, and return one row for each letter that can be assigned now."""
+    message_types = {row.message_type for row in rows} - {None}  # A deleted letter has none.
+    covered_types = {name for name in message_types if matches_type(rule, name)}
+    groups = get_settled_groups().filter(pk__in={row.group_id for row in rows} - {None})
+    settled_group_ids = set(groups.values_list("pk", flat=True))
+    rows_by_letter, needless_ids = {}, []
     for row in rows:
-        is_watched_already = not row.failed_at and (row.incident_ids or row.dead_letter_id in failed_ids)
-        if is_watched_already or row.message_type not in covered:
+        is_harmless = row.failed_again_after_deploy or row.is_removed_without_block
+        if row.message_type not in covered_types or row.dead_letter_id in rows_by_letter or is_harmless:
             needless_ids.append(row.id)
-        elif row.group_id in groups and not row.awaits_roll_up:
-            by_group[row.group_id].append(row)
-    for group_id, group_rows in by_group.items():
-        for incident, incident_rows in _divide(rule, groups[group_id], group_rows, now).items():
-            needless_ids += _add_letters(incident, incident_rows, now)
-    IncidentLetter.objects.filter(pk__in=needless_ids).delete()
+        else:
+            rows_by_letter[row.dead_letter_id] = row
+    IncidentMessage.objects.filter(pk__in=needless_ids).delete()
+    return [row for row in rows_by_letter.values() if row.group_id in settled_group_ids and not row.awaits_roll_up]
 
 
-def _divide(rule: AlertRule, group: FailureGroup, rows: Sequence[Row], now: datetime) -> dict[Incident, list[Row]]:
-    """Return the rows of one group by incident. After a pause in the checks, there can be several."""
-    incidents = rule.incidents.filter(group_id=group.pk)
-    by_incident = defaultdict(list)
-    if watched := [row for row in rows if not row.failed_at]:  # They belong to no outage that could be announced.
-        watcher = incidents.filter(last_failed_at=None).first()
-        by_incident[watcher or Incident(rule=rule, group_id=group.pk, started_at=now, has_ended=True)] = watched
-    incident = incidents.exclude(last_failed_at=None).order_by("last_failed_at").last()
-    for row in (row for row in rows if row.failed_at):
-        if incident is None or incident.has_ended or is_quiet(incident, row.failed_at):
-            incident = _start_incident(rule, group, row.failed_at, previous=incident)
-        incident.last_failed_at = max(incident.last_failed_at or row.failed_at, row.failed_at)
-        by_incident[incident].append(row)
-    return by_incident
+def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Categorizer) -> None:
+    if not rows:
+        return
+    lanes = read_lane_facts({(row.source_table, row.lane) for row in rows}, {}, context.now)
+    incidents = LatestIncidents(context, {row.fingerprint for row in rows}, lanes)
+    known_incidents = Incident.objects.in_bulk({row.known_incident_id for row in rows} - {None})
+    updates, moved_letters, regressed_ids = [], Counter[Incident](), set()
+    for row in rows:
+        category = categorizer.get_category(get_letter_facts(row))
+        is_terminal = category is IncidentCategory.TERMINAL
+        known = known_incidents.get(row.known_incident_id)
+        # A message changes its incident only if it becomes `Terminal`, or stops being so. For example, a card that is
+        # declined once the gateway is back must not keep the outage's page open.
+        if known and is_terminal == (known.category == IncidentCategory.TERMINAL):
+            incident, first_failed_at = known, None
+        else:
+            failure = _build_failure(row, category)
+            incident, first_failed_at = incidents.add(failure), failure.first_failed_at
+            if known:
+                moved_letters[known] += 1
+        updates.append((row.known_id or row.id, incident.pk, row.dead_letter_id, first_failed_at))
+        if row.regressed_at and row.regressed_at > (incident.regressed_at or context.rule.created_at):
+            regressed_ids.add(incident.pk)
+
+    incidents.save()
+    row_ids, incident_ids, letter_ids, times = map(list, zip(*updates, strict=True))
+    execute(_UPDATE_ROWS_SQL, [row_ids, uuid_array(incident_ids), uuid_array(letter_ids), times])
+    IncidentMessage.objects.filter(pk__in=[row.id for row in rows if row.known_id]).delete()
+    Incident.objects.filter(pk__in=regressed_ids).update(regressed_at=context.now)
+    for incident, count in moved_letters.items():
+        incident.outcomes[Outcome.MOVED] = incident.outcomes.get(Outcome.MOVED, 0) + count
+        incident.save(update_fields=["outcomes"])
 
 
-def _start_incident(rule: AlertRule, group: FailureGroup, at: datetime, *, previous: Incident | None) -> Incident:
-    """Return an unsaved incident. It replaces the finished ones, which were kept to tell that the error is not new."""
-    rule.incidents.filter(group_id=group.pk, due_at=None, last_failed_at__isnull=False).delete()
-    return Incident(
-        rule=rule,
-        group_id=group.pk,
-        started_at=at,
-        last_failed_at=at,
-        due_at=rule.created_at,  # Ahead of the open incidents, which take turns if one check cannot read them all.
-        is_new_error=previous is None and _is_new_error(rule, group),
-        regressed_at=previous.regressed_at if previous else None,
-    )
+def _build_failure(row: Row, category: IncidentCategory) -> Failure:
+    first_failed_at = row.failed_at or row.noted_at
+    if row.first_attempt_failed_at and category is not IncidentCategory.TERMINAL:
+        first_failed_at = min(first_failed_at, row.first_attempt_failed_at)
+    is_new = row.failed_at is not None or row.known_id is not None
+    return Failure(row.source_table, row.lane, category, row.fingerprint, first_failed_at, is_new)
 
 
 def _is_new_error(rule: AlertRule, group: FailureGroup) -> bool:
@@ -135,14 +353,3 @@ def _is_new_error(rule: AlertRule, group: FailureGroup) -> bool:
         return False
     types = group_types.list_types([group.pk], prefix=rule.message_type, source=rule.source)[group.pk]
     return all(each.first_seen_at >= since for each in types)
-
-
-def _add_letters(incident: Incident, rows: Sequence[Row], now: datetime) -> list[int]:
-    """Save an incident with these letters, and return the IDs of the rows that repeat one of its letters."""
-    incident.due_at = incident.due_at or now
-    incident.save()
-    row_ids: dict[UUID, int] = {row.dead_letter_id: row.id for row in rows if incident.pk not in row.incident_ids}
-    IncidentLetter.objects.filter(pk__in=row_ids.values()).update(
-        incident=incident, first_failed_at=Least("first_failed_at", _FIRST_FAILED_ATTEMPT)
-    )
-    return list({row.id for row in rows} - set(row_ids.values()))

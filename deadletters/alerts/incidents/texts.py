@@ -1,182 +1,319 @@
-"""Word the news of an incident."""
+"""Word the notifications about incidents. Each names its lanes and their error."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 
+from django.db import OperationalError
 from django.urls import reverse
 
+from deadletters.alerts import findings
 from deadletters.alerts.conditions import MAX_NAMES, add_source, name_error, name_tasks
-from deadletters.alerts.findings import (
-    BLOCKED,
-    NO_ACTION,
-    PAUSED,
-    RESOLVED,
-    RETRYING,
-    SET_ASIDE,
-    Finding,
-    format_counts,
-    format_letters,
-    format_time,
-)
-from deadletters.alerts.incidents.progress import DUPLICATE, RECOVERED, Progress, Wait
+from deadletters.alerts.findings import Finding, format_counts, format_letters, format_time
+from deadletters.alerts.incidents.changes import Change, Event
+from deadletters.alerts.incidents.errors import load_queued_errors
+from deadletters.alerts.incidents.facts import Cohort, Outcome, State
+from deadletters.alerts.incidents.rules import MANY, Context
+from deadletters.base.timeouts import statement_timeout
 from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import Decision, FailureGroup, Incident
+from deadletters.models import Alert, AlertRule, Decision, FailureGroup, GroupFingerprint, Incident
+from deadletters.models.alerts import Emergency, IncidentCategory, Severity
 from deadletters.triage.groups.queries.counts import count_by_group
 from deadletters.triage.letters.queries.sentences import describe_waits
+from deadletters.triage.queues.queries.messages import get_queued
+from deadletters.triage.queues.queries.pauses import LANE_FIELDS
 from queues.conf import UNVERSIONED
-from queues.core.sources import OUTBOX, PERSPECTIVES
-from queues.masking.text import mask_text
+from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
+from queues.masking.text import mask_and_truncate, mask_text
+from queues.models import Destination, Source
+from queues.workers import heartbeat
 
-MAX_TASKS = 100
-"""The tasks of one incident that a notification explains. Its text has no room for more."""
-OVERDUE = "The work is unfinished after {minutes:,} min, so check why it fails."
+COUNT_SECONDS = 3
+"""If counting the queued messages takes longer than this, the notification goes without their number."""
+MAX_ERROR_LENGTH = 200
+MAX_ERRORS = 10
+"""The most errors that one notification lists."""
+
+_EMERGENCY_SENTENCES = {
+    Emergency.ERRORS: "Messages have failed with an unexpected error. Fix it or roll back.",
+    Emergency.OUTAGE: "The work of an outage is unfinished after {minutes:,} min, so check its cause.",
+    Emergency.NOT_DRAINED: "Messages are due, but no worker runs them, so check the workers.",
+    Emergency.TERMINAL_LETTERS: f"At least {MANY} messages have failed permanently within an hour, so check the cause.",
+    Emergency.BLOCKED: "A failed message blocks the messages behind it. Fix it, or give it up.",
+}
+
+Groups = Mapping[str, FailureGroup]
+"""Groups by fingerprint."""
 
 
-class News(NamedTuple):
-    """What is new about an incident. `tasks` have come to need a person, and are not masked."""
+def describe_changes(changes: Sequence[Change], context: Context) -> list[Finding]:
+    """Return the findings for chat.
 
-    is_start: bool
-    is_end: bool
-    is_regression: bool
-    has_grown: bool
-    tasks: Sequence[str]
+    Incidents with the same change share a finding if their letters have the same group. Those without letters share
+    one for each queue, because a bad deploy or an outage often affects many types at once.
+    """
+    groups = _load_groups(change.facts.incident for change in changes)
+    batches = defaultdict(list)
+    for change in changes:
+        incident = change.facts.incident
+        has_letters = incident.outcomes or any(cohort.is_letter for cohort in change.facts.cohorts)
+        group = groups.get(incident.fingerprint) if has_letters else None
+        batches[change.event, change.verdict.severity, group or incident.source].append(change)
+    return [_describe(batch, groups, context) for batch in batches.values()]
 
 
-def describe_news(incident: Incident, group: FailureGroup | None, progress: Progress, news: News) -> Finding:
-    """Return the finding for an incident's news. `group` is None if it has been deleted."""
-    is_full_report = news.is_start or news.is_end or news.is_regression or news.has_grown
-    calls = progress.person_waits | {task: progress.automatic_waits[task] for task in incident.overdue_tasks}
-    waits = calls if is_full_report else {task: calls[task] for task in news.tasks}
-    # The link leads to the letters that need the reader, also if their error has changed.
-    group_ids = [wait.group_id for wait in waits.values() if wait.group_id]
-    shown = FailureGroup.objects.filter(pk__in=group_ids[:1]).first() or group
-    error = name_error(group, progress.tasks or [group.message_type]) if group else "a deleted group"
-    lines = [*_account_for_letters(incident, progress), *_locate_letters(progress)]
-    if is_full_report:
-        lines += _recall_earlier_letters(incident, progress)
-    if not waits or incident.overdue_tasks:
-        lines[:0] = dict.fromkeys(_explain(progress.automatic_waits or progress.other_waits, limit=MAX_NAMES).values())
-    failing_since = min(progress.failing_since.values(), default=None)
-    finished = progress.counts[RECOVERED] + progress.counts[DUPLICATE]
+def describe_page(page: Alert, emergencies: Sequence[Change], context: Context) -> Finding:
+    """Return the finding that opens a page, or adds emergencies to it."""
+    groups = _load_groups(change.facts.incident for change in emergencies)
+    return replace(_describe(emergencies, groups, context), key=page.key)
+
+
+def describe_resolution(page: Alert, incidents: Sequence[Incident], rule: AlertRule) -> Finding:
+    """Return the finding that resolves a page. `incidents` were its last emergencies, if they still exist."""
+    summary = "Emergency ended"
+    if incidents:
+        summary += f": {_name_errors(incidents, _load_groups(incidents))[0]}"
     return Finding(
-        key=_get_key(incident),
-        action=_get_action(progress),
-        waits=_explain_calls(incident, waits),
-        summary=f"{_get_label(incident, news)}: {error}",
-        detail="\n".join(lines),
-        sample=shown.sample_message if shown else "",
-        path=add_source(shown.get_absolute_url() if shown else reverse("deadletters:overview"), incident.rule),
-        sources=sorted(progress.sources),
-        topic=_get_topic(news),
-        counts=progress.counts,
-        retry_at=progress.retry_at,
-        calls_at=failing_since and failing_since + incident.rule.outage_time,
-        is_success=news.is_end and finished == progress.counts.total(),
+        key=page.key,
+        action=findings.RESOLVED,
+        summary=summary,
+        path=add_source(reverse("deadletters:overview"), rule),
+        sources=sorted({incident.source for incident in incidents}),
+        topic="emergencies ended",
+        is_success=True,
     )
 
 
-def describe_resolution(incident: Incident) -> Finding:
-    """Return the finding that tells a pager that nobody is needed any more."""
-    return Finding(key=_get_key(incident), action=RESOLVED, summary="No letter needs a person", is_success=True)
+def _load_groups(incidents: Iterable[Incident]) -> Groups:
+    fingerprints = GroupFingerprint.objects.filter(fingerprint__in={incident.fingerprint for incident in incidents})
+    return {each.fingerprint: each.group for each in fingerprints.select_related("group")}
 
 
-def _get_key(incident: Incident) -> str:
-    return f"incident-{incident.pk}"
+def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Finding:
+    """Return one finding for changes that have the same event and severity. Its title names the largest incident."""
+    changes = sorted(changes, key=lambda change: change.facts.size, reverse=True)
+    rule, event, severity = context.rule, changes[0].event, changes[0].verdict.severity
+    incidents = [change.facts.incident for change in changes]
+    cohorts = [cohort for change in changes for cohort in change.facts.unfinished_cohorts]
+    open_cohorts = [cohort for cohort in cohorts if cohort.is_open]
+    counts = _count_letters(changes)
+    first_error, *other_errors = _name_errors(incidents, groups)
+    path, sample = _choose_link_and_sample(changes[0], groups, rule)
+    lanes = list(dict.fromkeys(mask_text(incident.lane) for incident in incidents))
+
+    lines = [*_explain(changes, cohorts, rule), sample]
+    lines += [f"Also affected: {error}" for error in other_errors]
+    if counts:
+        lines.append(f"{format_letters(counts.total())}: {format_counts(counts)}.")
+    lines += _describe_changed_errors(changes, groups)
+    lines += _describe_other_letters(changes, groups, rule)
+    lines += _describe_queues(changes)
+    lines += _describe_origin(changes)
+    if len(lanes) > MAX_NAMES:
+        lines.append(f"Affected: {', '.join(lanes)}")
+
+    retry_at = min((cohort.retry_at for cohort in open_cohorts if cohort.retry_at), default=None)
+    outage_starts = [cohort.failing_since for cohort in open_cohorts if cohort.category is IncidentCategory.OUTAGE]
+    is_finished = severity is Severity.NONE and not cohorts
+    return Finding(
+        key=f"incident-{incidents[0].pk}",
+        action=_get_action(severity, cohorts, counts),
+        summary=f"{_get_label(event, incidents)}: {first_error}",
+        detail="\n".join(dict.fromkeys(filter(None, lines))),
+        path=path,
+        sources=sorted({incident.source for incident in incidents}),
+        lanes=lanes,
+        topic=f"incidents {event}",
+        counts=counts,
+        retry_at=max(retry_at, context.now) if retry_at else None,
+        escalates_at=min(outage_starts) + rule.outage_time if outage_starts else None,
+        is_success=is_finished and counts.keys() <= {Outcome.RECOVERED, Outcome.DUPLICATE},
+    )
 
 
-def _explain_calls(incident: Incident, waits: Mapping[str, Wait]) -> dict[str, str]:
-    """Return, by masked task, why each of the waits needs attention."""
-    sentences = _explain(waits, limit=MAX_TASKS)
-    overdue = OVERDUE.format(minutes=incident.rule.outage_minutes)
-    for task, wait in list(waits.items())[:MAX_TASKS]:
-        if task not in incident.overdue_tasks:
-            continue
-        if wait.decision.decision is Decision.RECOVERY_PAUSED:
-            sentences[mask_text(task)] = f"{overdue} Recovery is paused."
-        else:
-            sentences[mask_text(task)] = f"{overdue} Automatic recovery continues."
-    return sentences
-
-
-def _get_action(progress: Progress) -> str:
-    decisions = {wait.decision.decision for wait in progress.automatic_waits.values()}
-    if decisions == {Decision.STREAM_BLOCKED} and not progress.retry_at:
-        return BLOCKED
+def _get_action(severity: Severity, unfinished: Sequence[Cohort], counts: Mapping[str, int]) -> str:
+    if severity is Severity.EMERGENCY:
+        return findings.EMERGENCY
+    if severity is Severity.NEEDS_ATTENTION:
+        return findings.ACTION_NEEDED
+    if severity is Severity.NONE:
+        if unfinished:
+            return findings.HELD
+        return findings.RESOLVED if Outcome.MOVED in counts else findings.NO_ACTION
+    decisions = {cohort.decision.decision if cohort.decision else None for cohort in unfinished if cohort.is_open}
+    if decisions == {Decision.STREAM_BLOCKED}:
+        return findings.BLOCKED
     if decisions == {Decision.RECOVERY_PAUSED}:
-        return PAUSED
-    if progress.is_automatic:
-        return RETRYING
-    return SET_ASIDE if progress.other_waits else NO_ACTION
+        return findings.PAUSED
+    return findings.RETRYING
 
 
-def _get_label(incident: Incident, news: News) -> str:
-    if news.is_start:
-        label = "Incident started and ended" if news.is_end else "Incident started"
-    elif news.is_end:
-        label = "Incident ended"
-    elif news.has_grown:
-        label = "Incident has grown"
-    else:
-        label = "Left from an earlier incident" if incident.has_ended else "Incident continues"
-    if news.is_regression:
+def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
+    label = f"Incident {event}"
+    if event not in (Event.STARTED, Event.STARTED_AND_ENDED, Event.REGRESSED):
+        return label
+    if not any(incident.has_new_failures for incident in incidents):
+        return f"{label} (earlier letters)"
+    if any(incident.is_regression for incident in incidents):
         return f"{label} (regression)"
-    return f"{label} (new error)" if news.is_start and incident.is_new_error else label
+    if any(incident.is_new_error and not incident.is_announced for incident in incidents):
+        return f"{label} (new error)"
+    return label
 
 
-def _get_topic(news: News) -> str:
-    if news.is_start:
-        return "incidents started and ended" if news.is_end else "incidents started"
-    return "incidents ended" if news.is_end else "incidents changed"
+def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
+    """Return a masked "TITLE in LANES" for each error, starting with that of the first incident. See `name_error`."""
+    lanes_by_error: dict[FailureGroup | str, list[str]] = defaultdict(list)
+    for incident in incidents:
+        error = incident.error_title or groups.get(incident.fingerprint) or "The error of a deleted group"
+        lanes_by_error[error].append(incident.lane)
+    names = []
+    for error, lanes in list(lanes_by_error.items())[:MAX_ERRORS]:
+        if isinstance(error, FailureGroup):
+            names.append(name_error(error, lanes))
+        else:
+            names.append(f"{error.removesuffix('.')} in {name_tasks(lanes)}")
+    return list(dict.fromkeys(names))
 
 
-def _explain(waits: Mapping[str, Wait], *, limit: int) -> dict[str, str]:
-    """Return the masked sentence of each wait, by masked task."""
-    decisions = {task: wait.decision for task, wait in list(waits.items())[:limit]}
-    sentences = describe_waits(list(decisions.values()))
-    return {mask_text(task): sentences[decision.letter_id] for task, decision in decisions.items()}
+def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> tuple[str, str]:
+    """Return the path of the page to open, and an error message.
+
+    The link leads to the letters that need attention, even if their error has changed. Only the linked group is quoted,
+    because erasure finds a notification by its link.
+    """
+    incident = change.facts.incident
+    cohorts = sorted(change.facts.unfinished_cohorts, key=lambda each: (not each.needs_attention, not each.is_letter))
+    group = groups.get(incident.fingerprint)
+    if cohorts and not cohorts[0].is_letter:
+        return _get_queue_path(incident), _quote_queued_error(incident, cohorts[0])
+    if cohorts and cohorts[0].group_id and (group is None or group.pk != cohorts[0].group_id):
+        group = FailureGroup.objects.filter(pk=cohorts[0].group_id).first() or group
+    if group:
+        return add_source(group.get_absolute_url(), rule), group.sample_message
+    if incident.error_title:
+        return _get_queue_path(incident), ""
+    return add_source(reverse("deadletters:overview"), rule), ""
 
 
-def _account_for_letters(incident: Incident, progress: Progress) -> Iterator[str]:
-    letters = format_letters(progress.counts.total())
-    if incident.last_failed_at:
-        letters += f" since {format_time(incident.started_at)}"
-    yield f"{letters}: {format_counts(progress.counts)}."
-    largest = progress.other_groups.most_common(MAX_NAMES)
-    groups = FailureGroup.objects.in_bulk([group_id for (group_id, _task), _count in largest])
-    for (group_id, task), count in largest:
-        if group := groups.get(group_id):
-            yield f"The error of {format_letters(count)} has changed to: {name_error(group, [task])}"
-    if others := progress.other_groups.total() - sum(count for _key, count in largest):
-        yield f"The error of {format_letters(others)} has changed to other errors."
+def _get_queue_path(incident: Incident) -> str:
+    return reverse("deadletters:message_list", args=[SHORT_NAMES[incident.source]])
 
 
-def _locate_letters(progress: Progress) -> Iterator[str]:
-    lanes = sorted({lane for of_task in progress.lanes.values() for lane in of_task})
-    for label, names in (
-        ("Perspective", [name for source, name in lanes if source == PERSPECTIVES]),
-        ("Destination", [name for source, name in lanes if source == OUTBOX]),
-        ("Build", sorted(progress.builds - {"", UNVERSIONED})),
-    ):
-        if names:
-            yield f"{label}: {', '.join(map(mask_text, names[:MAX_NAMES]))}{' and others' if names[MAX_NAMES:] else ''}"
+def _quote_queued_error(incident: Incident, cohort: Cohort) -> str:
+    if incident.source == OUTBOX:
+        unreachable = Destination.objects.filter(name=incident.lane, failures__gt=0).first()
+        if unreachable:
+            return unreachable.last_error or ""
+    assert cohort.sample_id is not None
+    error = load_queued_errors(incident.source, [cohort.sample_id]).get(cohort.sample_id)
+    if error is None or not error.text:
+        return ""
+    description = error.hide_secrets()
+    message = mask_and_truncate(description.message, MAX_ERROR_LENGTH)
+    return f"Last error: {description.title.removesuffix('.')} in {mask_text(incident.lane)}. {message}".strip()
 
 
-def _recall_earlier_letters(incident: Incident, progress: Progress) -> Iterator[str]:
-    """Keep "No action needed" from hiding what earlier incidents of the group have left."""
-    rule = incident.rule
-    others = rule.incidents.filter(group_id=incident.group_id).exclude(pk=incident.pk)
-    earlier = others.filter(started_at__lt=incident.started_at).exclude(named_tasks=[])[:MAX_TASKS]
-    if tasks := sorted({task for each in earlier for task in each.named_tasks}):
-        yield f"Reminder from an earlier incident: a person is still needed for {name_tasks(tasks)}."
+def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: AlertRule) -> Iterator[str]:
+    """Yield the sentences that say why the incidents are reported, and what the reader can do."""
+    for change in changes:
+        if change.verdict.emergency:
+            yield _EMERGENCY_SENTENCES[change.verdict.emergency].format(minutes=rule.outage_minutes)
+        elif change.facts.incident.category == IncidentCategory.TERMINAL and change.event is Event.STARTED:
+            yield "The application has declared this failure permanent, so it is reported at most once a day."
+        elif any(cohort.needs_attention and not cohort.is_letter for cohort in change.facts.open_cohorts):
+            yield "Retries keep failing with an unexpected error."
+    for cohort in unfinished:
+        if cohort.delay_cap is not None:
+            yield f"The handler has delayed a message more often than max_delays ({cohort.delay_cap:,}) allows."
+    if any(cohort.blocks_perspective for cohort in unfinished):
+        yield "The whole perspective is blocked."
+    if blocked := max((cohort.blocked_messages for cohort in unfinished), default=0):
+        amount = f"at least {blocked}" if blocked >= MANY else str(blocked)
+        yield f"Messages waiting in a blocked stream: {amount}."
+    by_urgency = sorted(unfinished, key=lambda cohort: (not cohort.needs_attention, not cohort.is_open))
+    decisions = [cohort.decision for cohort in by_urgency if cohort.decision]
+    yield from describe_waits(decisions[:MAX_NAMES]).values()
+
+
+def _count_letters(changes: Sequence[Change]) -> Counter[str]:
+    counts = Counter[str]()
+    for change in changes:
+        counts += change.facts.outcomes
+        for cohort in change.facts.unfinished_cohorts:
+            if cohort.is_letter:
+                counts["held" if cohort.state is State.HELD else "unfinished"] += cohort.size
+    return counts
+
+
+def _describe_changed_errors(changes: Sequence[Change], groups: Groups) -> Iterator[str]:
+    letters = Counter[tuple[object, str]]()
+    for change in changes:
+        incident = change.facts.incident
+        own_group = groups.get(incident.fingerprint)
+        for cohort in change.facts.cohorts:
+            if cohort.is_letter and cohort.group_id and (own_group is None or cohort.group_id != own_group.pk):
+                letters[cohort.group_id, incident.lane] += cohort.size
+    largest = letters.most_common(MAX_NAMES)
+    new_groups = FailureGroup.objects.in_bulk([group_id for (group_id, _lane), _count in largest])
+    for (group_id, lane), count in largest:
+        if group := new_groups.get(group_id):
+            yield f"The error of {format_letters(count)} has changed to: {name_error(group, [lane])}"
+
+
+def _describe_other_letters(changes: Sequence[Change], groups: Groups, rule: AlertRule) -> Iterator[str]:
+    """Keep "No action needed" from hiding the letters that other incidents have left in the same group."""
+    group = groups.get(changes[0].facts.incident.fingerprint)
+    if group is None or rule.message_type:  # The counts of a group do not tell tasks apart.
         return
-    has_later_letters = (
-        others.filter(started_at__gt=incident.started_at, last_failed_at__isnull=False).exists()
-        or rule.incident_letters.filter(incident=None, failed_at__isnull=False).exists()
-    )
-    if has_later_letters or rule.message_type:  # The counts of a group tell neither times nor tasks apart.
-        return
-    counts = count_by_group([incident.group_id])[incident.group_id]
+    counts = count_by_group([group.pk])[group.pk]
     by_status = counts.by_source.get(rule.source, {}) if rule.source else counts.by_status
-    unfinished = sum(by_status.get(status, 0) for status in UNRESOLVED) - progress.unfinished_in_group
-    if unfinished > 0:
-        yield f"The group also has {format_letters(unfinished)} left from before this incident."
+    unfinished = sum(by_status.get(status, 0) for status in UNRESOLVED)
+    cohorts = [cohort for change in changes for cohort in change.facts.unfinished_cohorts]
+    if unfinished > sum(cohort.size for cohort in cohorts if cohort.is_letter and cohort.group_id == group.pk):
+        yield f"Unfinished letters in the whole group: {unfinished:,}."
+
+
+def _describe_queues(changes: Sequence[Change]) -> Iterator[str]:
+    """Yield the backlog and the workers' builds, if the incidents have queued messages."""
+    lanes_by_source = defaultdict(list)
+    for change in changes:
+        has_queued = any(not cohort.is_letter for cohort in change.facts.open_cohorts)
+        if has_queued or change.verdict.emergency is Emergency.NOT_DRAINED:
+            lanes_by_source[change.facts.incident.source].append(change.facts.incident.lane)
+    if not lanes_by_source:
+        return
+    if (backlog := _count_queued(lanes_by_source)) is not None:
+        yield f"Messages queued: {backlog:,}."
+    builds = sorted({build.name or UNVERSIONED for build in heartbeat.get_live_builds()})
+    if not builds:
+        yield "No worker is running."
+    elif builds != [UNVERSIONED]:
+        yield f"The workers run build {', '.join(builds)}."
+
+
+def _count_queued(lanes_by_source: Mapping[str, Sequence[str]]) -> int | None:
+    with suppress(OperationalError), statement_timeout(COUNT_SECONDS):
+        total = 0
+        for source, lanes in lanes_by_source.items():
+            total += get_queued(source).filter(**{f"{LANE_FIELDS[Source(source)]}__in": lanes}).count()
+        return total
+    return None
+
+
+def _describe_origin(changes: Sequence[Change]) -> Iterator[str]:
+    """Yield when the incidents started, their builds, and the message types of a destination or a perspective."""
+    yield f"Started: {format_time(min(change.facts.incident.started_at for change in changes))}"
+    names: dict[str, set[str]] = {"Perspective": set(), "Destination": set(), "Message type": set(), "Build": set()}
+    for change in changes:
+        incident = change.facts.incident
+        if label := {PERSPECTIVES: "Perspective", OUTBOX: "Destination"}.get(incident.source):
+            names[label].add(incident.lane)
+            names["Message type"].update(cohort.message_type for cohort in change.facts.cohorts)
+        for cohort in change.facts.cohorts:
+            names["Build"].update(set(cohort.builds) - {UNVERSIONED})
+    for label, values in names.items():
+        if shown := sorted(values - {""}):
+            suffix = " and others" if len(shown) > MAX_NAMES else ""
+            yield f"{label}: {', '.join(map(mask_text, shown[:MAX_NAMES]))}{suffix}"

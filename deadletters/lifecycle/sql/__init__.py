@@ -75,6 +75,7 @@ FILES = [
     "recovery/timeouts.sql",
     "rules/waits.sql",
     "triage/unfinished.sql",
+    "triage/incident_messages.sql",
 ]
 
 

@@ -3,7 +3,6 @@
 import pytest
 
 from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.models import AlertRule, IncidentScope
 from tests.support.clock import Timeline
 from tests.support.notifications import PAGERDUTY
 from tests.support.projecting import delete_subscriptions
@@ -11,11 +10,10 @@ from tests.support.projecting import delete_subscriptions
 
 @pytest.fixture
 def timeline(db, handlers, settings):
-    """An installation with the default rules on the channel `default`, and the guide's rule on the channel `pager`."""
+    """An installation with the default rules on the channels `default` and `pager`."""
     channels = {"default": "json://127.0.0.1:9", "pager": PAGERDUTY}
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": channels}
     settings.QUEUES = {"GENERATION": "1.0", "ROUTES": {"here": "inbox"}}
     delete_subscriptions()
     create_default_alert_rules()
-    AlertRule.objects.create(name="On call", channel="pager", scope=IncidentScope.NEEDS_PERSON)
     return Timeline()

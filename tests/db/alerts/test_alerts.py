@@ -58,7 +58,7 @@ def webhooks(settings):
 def fail(sql):
     """Return a function that dead-letters messages with an error, and returns the most recently seen group."""
 
-    def dead_letter(error="ValueError: declined", count=1, message_type="shop.Pay"):
+    def dead_letter(error="ValueError: declined", count=1, message_type="shop.Pay", cause="terminal"):
         sql(
             "INSERT INTO wh_inbox (message_id, message_type, event_data)"
             " SELECT gen_random_uuid(), %s, '{}' FROM generate_series(1, %s)",
@@ -67,9 +67,10 @@ def fail(sql):
         )
         sql(
             "SELECT deadletters_move_batch('wh_inbox', jsonb_agg(jsonb_build_object('source_id', message_id,"
-            " 'dead_letter_id', gen_random_uuid(), 'failure_reason', 99, 'error_text', %s::text, 'cause', 'terminal')),"
+            " 'dead_letter_id', gen_random_uuid(), 'failure_reason', 99, 'error_text', %s::text, 'cause', %s::text)),"
             " NULL, 'build-1') FROM wh_inbox",
             error,
+            cause,
         )
         rollup.roll_up()
         return FailureGroup.objects.latest("last_seen_at")
@@ -131,12 +132,12 @@ def test_disabled_rules_and_other_types_are_ignored(webhooks, fail):
 
 
 def test_each_regression_notifies(webhooks, fail):
-    create_rule(AlertKind.INCIDENT, scope=IncidentScope.NEW)
-    fail()
+    create_rule(AlertKind.INCIDENT, scope=IncidentScope.NEW, emergency_threshold=100)
+    fail(cause="worker_lost")
     check()
     for expected in (2, 3):
         FailureGroup.objects.update(state="resolved", state_at=F("last_seen_at"))
-        fail()
+        fail(cause="worker_lost")
         check()
         assert len(webhooks) == expected
 
@@ -369,7 +370,7 @@ def create_source_rules(kind, **fields):
 
 
 def test_group_is_new_to_each_source_when_that_source_first_fails_in_it(webhooks):
-    create_source_rules(AlertKind.INCIDENT, scope=IncidentScope.NEW)
+    create_source_rules(AlertKind.INCIDENT, scope=IncidentScope.NEW, emergency_threshold=100)
     fail_in("shipping")
     assert check_sources(webhooks) == ["shipping"]
     FailureGroup.objects.update(state="ongoing")
@@ -382,7 +383,7 @@ def test_group_is_new_to_each_source_when_that_source_first_fails_in_it(webhooks
 
 
 def test_regression_is_reported_to_each_source_that_fails_again(webhooks):
-    create_source_rules(AlertKind.INCIDENT, scope=IncidentScope.NEW)
+    create_source_rules(AlertKind.INCIDENT, scope=IncidentScope.NEW, emergency_threshold=100)
     for source in ("billing", "shipping", "mail"):
         fail_in(source, age=timedelta(minutes=9))
     check()

@@ -52,12 +52,15 @@ def deploy(settings, shop):
 
 
 @pytest.mark.essential
-def test_bad_deploy_calls_a_person_within_six_minutes_and_its_rollback_repairs_it_within_ten(timeline, shop, deploy):
+def test_bad_deploy_pages_within_six_minutes_and_its_rollback_repairs_it_within_ten(timeline, shop, deploy):
     deploy("1.1", KeyError("total"))
     timeline.run(40, shop.order)
-    assert timeline.get_pages() == [(5, "trigger")]
+    assert timeline.get_pages() == [(6, "trigger")]
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() > 10
-    assert all(title.startswith(f"Action needed for {ORDER}") for title in timeline.get_titles())
+    assert timeline.get_titles() == [
+        f"Action needed. Incident started: KeyError in {ORDER}",
+        f"Emergency. Incident escalated: KeyError in {ORDER}",
+    ]
 
     deploy("1.0")
     timeline.run(10, shop.order)
@@ -92,7 +95,7 @@ def test_hour_of_a_letter_starts_at_its_first_failed_attempt(timeline, shop):
     timeline.run(65, lambda: send("shop.Refund", 1), step=5)  # The successes keep the type from stalling.
 
     assert timeline.get_pages() == [(60, "trigger")]
-    assert "unfinished after 60 min" in timeline.get_titles("pager")[0]
+    assert "unfinished after 60 min" in timeline.sent["pager"][0][1].body
 
 
 def test_one_failure_and_then_two_hundred_give_a_second_notification(timeline):
@@ -104,5 +107,5 @@ def test_one_failure_and_then_two_hundred_give_a_second_notification(timeline):
     timeline.run(2)
 
     start, growth = (notification for _minute, notification in timeline.sent["default"])
-    assert "1 letter since" in start.body
-    assert "201 letters since" in growth.body
+    assert "1 letter:" in start.body
+    assert "201 letters:" in growth.body

@@ -4,7 +4,7 @@ import pytest
 from django.apps import apps
 
 from deadletters import bootstrap, tasks
-from deadletters.models import AlertRule
+from deadletters.models import AlertRule, IncidentScope
 from deadletters.standalone.environment import get_alert_channels, get_base_url
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_user
@@ -36,6 +36,24 @@ def test_a_channel_that_is_added_later_needs_no_migrate(settings):
     tasks.check_alerts()
 
     assert AlertRule.objects.count() == 3
+
+
+@pytest.mark.parametrize("channels", [["default", "pager"], ["pager", "default"]])
+def test_chat_and_the_pager_get_their_rules_in_either_order(migrate, channels):
+    for channel in channels * 2:
+        migrate(channel)
+
+    assert AlertRule.objects.filter(channel="default").count() == 3
+    assert AlertRule.objects.get(channel="pager").scope == IncidentScope.EMERGENCIES
+
+
+def test_pager_that_has_had_a_rule_gets_no_other(migrate, admin_client):
+    rule = AlertRule.objects.create(name="Mine", kind="spike", channel="pager")
+    assert migrate("pager") == ["spike"]
+
+    admin_client.post(admin_url(AlertRule, "delete", rule.pk), {"post": "yes"})
+
+    assert migrate("pager") == []
 
 
 def test_deleted_rules_do_not_return(migrate):

@@ -14,6 +14,7 @@ from tests.support.deploys import BUG, Shop
 def shop(timeline, settings):
     AlertRule.objects.create(name="Spike", kind=AlertKind.SPIKE, channel="default", threshold=10, minutes=5)
     AlertRule.objects.create(name="Old", kind=AlertKind.OLD_LETTER, channel="default", minutes=180)
+    AlertRule.objects.update(emergency_threshold=1)
     shop = Shop(settings, timeline)
     shop.deploy("1.1", BUG, minutes=1)
     return shop

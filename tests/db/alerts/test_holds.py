@@ -9,7 +9,7 @@ from django.utils import timezone
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.rules import HOLD_DECISIONS, Event
 from deadletters.lifecycle.transitions import apply_event
-from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup, IncidentScope
+from deadletters.models import AlertKind, AlertRule, DeadLetter, Decision, Disposition, FailureGroup
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters.queries.sentences import describe_waits
@@ -24,7 +24,7 @@ TOMORROW = timezone.now() + timedelta(days=1)
 
 @pytest.fixture(autouse=True)
 def rule():
-    return AlertRule.objects.create(scope=IncidentScope.NEEDS_PERSON, channel="chat")
+    return AlertRule.objects.create(channel="chat", emergency_threshold=3)
 
 
 def hold(reason=Decision.REFUSED):
@@ -39,29 +39,29 @@ def test_held_letter_is_announced_with_its_reason(reason):
     first = hold(reason)
     (notification,) = check()
     (sentence,) = describe_waits(list(decide([first], now=timezone.now()).values())).values()
-    assert sentence in notification.title
+    assert sentence in notification.body
     second = hold(reason)
     assert check() == []
 
     apply_event([first, second], Event.GIVE_UP)
     rollup.roll_up()
-    assert check() == []
+    assert [each.needs_person for each in check()] == [False]
     hold(reason)
     assert len(check()) == 1
 
 
 @pytest.mark.parametrize(
-    ("model", "values"),
+    ("model", "values", "count"),
     [
-        (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
-        (FailureGroup, {"muted_until": TOMORROW}),
+        (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}, 1),
+        (FailureGroup, {"muted_until": TOMORROW}, 0),
     ],
 )
-def test_deliberate_and_muted_holds_do_not_alert(model, values):
+def test_deliberate_and_muted_holds_ask_for_no_action(model, values, count):
     hold()
     model.objects.update(**values)
 
-    assert check() == []
+    assert [each.needs_person for each in check() + check()] == [False] * count
 
 
 def test_refused_letter_gets_old_and_needs_attention():

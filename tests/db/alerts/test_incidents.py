@@ -9,7 +9,8 @@ from django.utils import timezone
 
 from deadletters.alerts import conditions
 from deadletters.alerts.defaults import create_default_alert_rules
-from deadletters.alerts.incidents import announcements, assignment, progress
+from deadletters.alerts.incidents import assignment, changes, reading
+from deadletters.alerts.incidents import check as incident_check
 from deadletters.lifecycle.rules import Event
 from deadletters.lifecycle.transitions import apply_event
 from deadletters.models import (
@@ -22,7 +23,7 @@ from deadletters.models import (
     FailureGroup,
     FingerprintSource,
     Incident,
-    IncidentLetter,
+    IncidentMessage,
     IncidentScope,
     RecoveryItem,
     RecoveryPolicy,
@@ -30,6 +31,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunKind,
     RunState,
+    TaskCount,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
@@ -51,15 +53,16 @@ pytestmark = pytest.mark.django_db
 
 ORDER, PAYMENT, NOBODY = "test.N", "pay.Charge", ""
 NEW, STARTED, ENDED = "Incident started (new error)", "Incident started", "Incident ended"
-CONTINUES, EARLIER = "Incident continues", "Left from an earlier incident"
+ESCALATED, EARLIER = "Incident escalated", "Incident started (earlier letters)"
 
 
 @pytest.fixture(autouse=True)
 def orders(handlers, settings):
-    """A failing handler with an automatic policy, and the default rules."""
+    """A failing handler with an automatic policy, and the default rules for chat."""
     channels = {"default": "json://127.0.0.1:9", "pager": PAGERDUTY}
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": channels}
     create_default_alert_rules()
+    AlertRule.objects.filter(channel="pager").delete()
     create_policy(name="orders", message_type=ORDER, first_delay_seconds=0)
     return OrderHandler()
 
@@ -86,9 +89,11 @@ def use_rule(**fields):
 def pass_time(**duration):
     update_groups()
     age = timedelta(**duration)
-    alert_models = (Alert, AlertRule, Incident, IncidentLetter)
-    for model in (*alert_models, DeadLetter, FailureGroup, FingerprintSource, RecoveryItem, RecoveryRun):
-        names = [field.name for field in model._meta.fields if isinstance(field, DateTimeField)]
+    alert_models = (Alert, AlertRule, Incident, IncidentMessage)
+    for model in (*alert_models, DeadLetter, FailureGroup, FingerprintSource, RecoveryItem, RecoveryRun, TaskCount):
+        names = [
+            field.name for field in model._meta.fields if isinstance(field, DateTimeField) and field.name != "hour"
+        ]
         model.objects.update(**{name: F(name) - age for name in names})
 
 
@@ -99,8 +104,16 @@ def heal(orders):
     orders.fails = lambda _payload: True
 
 
+def succeed(orders, message_type=ORDER):
+    """Handle one message without an error. Later messages fail again."""
+    orders.fix()
+    send(message_type, 0)
+    drain_inbox()
+    orders.fails = lambda _payload: True
+
+
 def check_gists():
-    return [get_gist(notification.title, notification.body) for notification in check()]
+    return [get_gist(notification.title) for notification in check()]
 
 
 def test_outage_under_a_policy_is_retried_automatically_and_is_accounted_for(orders):
@@ -115,15 +128,12 @@ def test_outage_under_a_policy_is_retried_automatically_and_is_accounted_for(ord
     pass_time(minutes=10)
     assert check() == []
     heal(orders)
-    pass_time(minutes=49)
-    assert check() == []
 
-    pass_time(minutes=1)
     (end,) = check()
     assert end.title == f"No action needed. {ENDED}: ValueError in {ORDER}"
     assert ": 3 recovered." in end.body
     assert end.is_success
-    assert not IncidentLetter.objects.exists()
+    assert not IncidentMessage.objects.exists()
 
 
 def test_week_of_nightly_outages_announces_seven_starts_despite_a_leftover_letter(orders, fail_payment):
@@ -138,8 +148,8 @@ def test_week_of_nightly_outages_announces_seven_starts_despite_a_leftover_lette
         pass_time(hours=23)
         assert check() == []
 
-    assert IncidentLetter.objects.count() == 1
-    assert nights[0] == [(PAYMENT, NEW), (PAYMENT, ENDED)]
+    assert IncidentMessage.objects.count() == 1
+    assert nights[0] == [(PAYMENT, NEW), (NOBODY, NEW), (NOBODY, ENDED)]
     assert nights[1:] == [[(NOBODY, STARTED), (NOBODY, ENDED)]] * 6
 
 
@@ -151,12 +161,12 @@ def test_leftover_letter_is_mentioned_but_not_counted(fail_payment):
 
     (start,) = check()
 
-    assert ": 2 open." in start.body
-    assert f"a person is still needed for {PAYMENT}" in start.body
+    assert ": 2 unfinished." in start.body
+    assert "Unfinished letters in the whole group: 3." in start.body
 
 
 @pytest.mark.slow
-def test_day_of_failures_that_heal_themselves_sends_two_notifications_and_pages_nobody(orders):
+def test_day_of_failures_that_heal_themselves_sends_six_notifications_and_pages_nobody(orders):
     AlertRule.objects.create(name="Pager", channel="pager")
     notifications = []
     for _ in range(72):
@@ -167,27 +177,27 @@ def test_day_of_failures_that_heal_themselves_sends_two_notifications_and_pages_
         notifications += check()
     pass_time(hours=1)
 
-    start, end = notifications + check()
-    assert "Rule: Incident" in start.body
-    assert ": 72 recovered." in end.body
+    notifications += check()
+    assert [get_gist(each.title)[1] for each in notifications] == [NEW, ENDED, STARTED, ENDED, STARTED, ENDED]
+    assert ": 70 recovered." in notifications[-1].body
 
 
 def test_next_outage_is_announced_while_the_policy_still_fails_to_recover_the_last(orders):
     dead_letter_messages(1)
     check()
-    for expected in ([], [(ORDER, CONTINUES)]):
+    for expected in ([], [(ORDER, ESCALATED)]):
         pass_time(minutes=40)
         run_schedule()
         assert check_gists() == expected
 
+    succeed(orders)
     dead_letter_messages(2)
     assert check_gists() == [(NOBODY, STARTED)]
 
     pass_time(hours=1)
     heal(orders)
-    first, second = check()
-    assert ": 1 recovered." in first.body
-    assert ": 2 recovered." in second.body
+    (end,) = check()
+    assert ": 3 recovered." in end.body
 
 
 def test_outages_during_a_pause_of_the_checks_stay_apart(orders):
@@ -212,24 +222,22 @@ def test_outage_that_heals_before_the_first_check_is_announced(orders, settings,
     assert check_gists() == [(NOBODY, "Incident started and ended (new error)")]
 
 
-def test_each_task_is_named_once_and_again_after_none_of_its_letters_needed_a_person(orders, fail_payment):
+def test_each_task_of_a_group_starts_escalates_and_ends_once(orders, fail_payment):
     dead_letter_messages(1)
     check()
     first = fail_payment()
-    (notification,) = check()
-    assert notification.title == f"Action needed for {PAYMENT}. {Decision.MANUAL.general_sentence}"
-    assert notification.needs_person
+    assert check_gists() == [(PAYMENT, STARTED)]
     second = fail_payment()
-    assert check() == []
+    assert check_gists() == [(PAYMENT, ESCALATED)]
 
     apply_event([DeadLetter.objects.get(message_type=ORDER).pk], Event.REFUSE, Decision.REFUSED)
-    assert check_gists() == [(ORDER, CONTINUES)]
+    assert check_gists() == [(ORDER, ESCALATED)]
     apply_event([first], Event.GIVE_UP)
     assert check() == []
     apply_event([second], Event.GIVE_UP)
-    assert check() == []
+    assert check_gists() == [(NOBODY, ENDED)]
     fail_payment()
-    assert check_gists() == [(PAYMENT, CONTINUES)]
+    assert check_gists() == [(PAYMENT, STARTED)]
 
 
 def test_task_whose_name_suggests_a_secret_keeps_its_reason():
@@ -237,14 +245,13 @@ def test_task_whose_name_suggests_a_secret_keeps_its_reason():
 
     (notification,) = check()
 
-    assert notification.title == f"Action needed for accounts.reset_password. {Decision.MANUAL.general_sentence}"
+    assert notification.title.endswith(" in accounts.reset_password")
+    assert str(Decision.MANUAL.general_sentence) in notification.body
 
 
 def test_end_accounts_for_every_letter(orders, fail_payment, operator):
-    _open, given_up, deleted, changed = (fail_payment() for _ in range(4))
-    dead_letter_messages(2)
+    recovered, given_up, deleted, changed = (fail_payment() for _ in range(4))
     check()
-    heal(orders)
     apply_event([given_up], Event.GIVE_UP)
     DeadLetter.objects.filter(pk=deleted).delete()
     orders.error = KeyError
@@ -252,13 +259,14 @@ def test_end_accounts_for_every_letter(orders, fail_payment, operator):
     drain_inbox()
     assert check() == []
 
-    pass_time(hours=1)
+    orders.fix()
+    for letter_id in (recovered, changed):
+        recover(dead_letter_id=letter_id, user=operator)
+    drain_inbox()
     (end,) = check()
-    assert get_gist(end.title, end.body) == (PAYMENT, ENDED)
-    assert "6 letters since" in end.body
-    assert set(end.body.partition("UTC: ")[2].partition(".")[0].split(", ")) == {
-        "2 recovered", "2 open", "1 given up", "1 deleted"
-    }  # fmt: skip
+    assert get_gist(end.title) == (NOBODY, ENDED)
+    counts = end.body.partition("4 letters: ")[2].partition(".")[0]
+    assert set(counts.split(", ")) == {"2 recovered", "1 given up", "1 deleted"}
     assert f"1 letter has changed to: KeyError in {PAYMENT}" in end.body
     assert not end.is_success
 
@@ -269,11 +277,11 @@ def test_letter_whose_error_changes_keeps_its_incident_open_until_it_is_recovere
     orders.error = TimeoutError
     run_schedule()
     pass_time(hours=2)
-    assert check_gists() == [(ORDER, CONTINUES)]
+    assert check_gists() == [(ORDER, ESCALATED)]
 
     heal(orders)
     (end,) = check()
-    assert get_gist(end.title, end.body) == (NOBODY, ENDED)
+    assert get_gist(end.title) == (NOBODY, ENDED)
     assert ": 1 recovered." in end.body
     assert "TimeoutError" in end.body
 
@@ -303,13 +311,13 @@ def test_rules_see_only_their_source_and_task(orders, fail_payment):
 @pytest.mark.parametrize(
     ("scope", "expected"),
     [
-        (IncidentScope.ALL, [[NEW, ENDED], [STARTED, ENDED], [STARTED, ENDED], [f"{STARTED} (regression)", ENDED]]),
+        (IncidentScope.ALL, [[NEW, ENDED], [STARTED, ENDED], [STARTED], [f"{STARTED} (regression)", ENDED]]),
         (IncidentScope.NEW, [[NEW, ENDED], [], [], [f"{STARTED} (regression)", ENDED]]),
-        (IncidentScope.NEEDS_PERSON, [[], [], [STARTED, ENDED], []]),
+        (IncidentScope.EMERGENCIES, [[], [], [STARTED], []]),
     ],
 )
 def test_scope_chooses_the_incidents(orders, fail_payment, scope, expected):
-    use_rule(scope=scope)
+    use_rule(scope=scope, emergency_threshold=1)
     nights = []
     for night in ("new", "known", "manual", "regression"):
         if night == "regression":
@@ -326,11 +334,10 @@ def test_scope_chooses_the_incidents(orders, fail_payment, scope, expected):
 def test_regression_during_an_incident_is_announced_once(orders):
     dead_letter_messages(1)
     check()
-    heal(orders)
     pass_time(minutes=5)
     FailureGroup.objects.update(state="resolved", state_at=timezone.now())
     dead_letter_messages(1)
-    assert check_gists() + check_gists() == [(NOBODY, f"{CONTINUES} (regression)")]
+    assert check_gists() + check_gists() == [(NOBODY, "Incident continued (regression)")]
 
     heal(orders)
     pass_time(hours=2)
@@ -351,12 +358,14 @@ def test_history_is_not_announced_but_the_next_failure_is(orders, fail_payment):
 
     dead_letter_messages(1)
     (start,) = check()
-    assert get_gist(start.title, start.body) == (NOBODY, STARTED)
-    assert "1 letter left from before" in start.body
+    assert get_gist(start.title) == (NOBODY, STARTED)
+    assert "Unfinished letters in the whole group: 2." in start.body
 
 
 @pytest.mark.parametrize("is_from_before_the_rule", [True, False])
-def test_old_letter_that_newly_needs_a_person_is_named(fail_payment, operator, is_from_before_the_rule):
+def test_old_letter_whose_recovery_is_refused_is_announced_unless_it_already_was(
+    fail_payment, operator, is_from_before_the_rule
+):
     letter_id = fail_payment()
     pass_time(days=9)
     check()
@@ -366,7 +375,7 @@ def test_old_letter_that_newly_needs_a_person_is_named(fail_payment, operator, i
     assert check() == []
 
     apply_event([letter_id], Event.REFUSE, Decision.REFUSED)
-    assert check_gists() == [(PAYMENT, EARLIER)]
+    assert check_gists() == ([(PAYMENT, EARLIER)] if is_from_before_the_rule else [])
 
 
 def test_old_letter_whose_recovery_fails_is_no_part_of_a_new_outage():
@@ -375,7 +384,7 @@ def test_old_letter_whose_recovery_fails_is_no_part_of_a_new_outage():
     run_schedule()
     dead_letter_messages(2)
     (start,) = check()
-    assert "2 letters since" in start.body
+    assert "2 letters:" in start.body
 
     dead_letter_messages(1)
     assert check() == []
@@ -388,14 +397,14 @@ def test_recovery_that_returns_as_another_letter_starts_no_incident():
 
 
 def test_rule_that_gets_another_channel_names_the_waiting_tasks_there(fail_payment, admin_client):
-    use_rule(name="On call")
+    use_rule(name="On call", emergency_threshold=1)
     fail_payment()
     check()
     url = admin_url(AlertRule, "change", AlertRule.objects.get().pk)
 
     admin_client.post(url, get_form_data(admin_client.get(url), "#alertrule_form") | {"channel": "pager"})
 
-    assert check_gists() == [(PAYMENT, CONTINUES)]
+    assert check_gists() == [(PAYMENT, NEW)]
 
 
 def test_unconfirmed_letter_that_comes_back_after_the_end_is_named(settings, operator):
@@ -411,8 +420,8 @@ def test_unconfirmed_letter_that_comes_back_after_the_end_is_named(settings, ope
     assert check_gists() == [(letter.message_type, EARLIER)]
 
 
-@pytest.mark.parametrize(("minutes", "event"), [(30, NEW), (300, EARLIER)])
-def test_muted_incident_is_silent_until_its_mute_ends(fail_payment, minutes, event):
+@pytest.mark.parametrize("minutes", [30, 300])
+def test_muted_incident_is_silent_until_its_mute_ends(fail_payment, minutes):
     fail_payment()
     update_groups()
     FailureGroup.objects.update(muted_until=timezone.now() + timedelta(minutes=minutes))
@@ -420,7 +429,7 @@ def test_muted_incident_is_silent_until_its_mute_ends(fail_payment, minutes, eve
     assert check() == []
 
     pass_time(minutes=1)
-    assert check_gists() == [(PAYMENT, event)]
+    assert check_gists() == [(PAYMENT, NEW)]
 
 
 def test_late_import_counts_from_its_arrival(settings):
@@ -428,10 +437,8 @@ def test_late_import_counts_from_its_arrival(settings):
     for days in (5, 9):
         letter = connector.add(failed_at=timezone.now() - timedelta(days=days))
         (start,) = check()
-        assert STARTED in start.body
+        assert STARTED in start.title
         apply_event([letter.pk], Event.GIVE_UP)
-        assert check() == []
-        pass_time(hours=1)
         (end,) = check()
         assert "1 given up" in end.body
 
@@ -445,7 +452,7 @@ def test_only_the_outbox_has_notifications_that_rules_ignore(kind, source, expec
     assert len(check()) == expected
 
 
-def test_failed_sends_call_a_person_once_after_the_hour_and_again_when_the_letter_is_held(orders):
+def test_failed_sends_escalate_once_even_when_the_policy_reaches_its_limit(orders):
     RecoveryPolicy.objects.filter(is_default=False).update(max_recoveries=4)
     dead_letter_messages(1)
     check()
@@ -455,7 +462,8 @@ def test_failed_sends_call_a_person_once_after_the_hour_and_again_when_the_lette
         run_schedule()
         gists.append(check_gists())
 
-    assert gists == [[(ORDER, CONTINUES)], [], [], [(ORDER, ENDED)], []]
+    assert gists == [[(ORDER, ESCALATED)], [], [], [], []]
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD
 
 
 @pytest.mark.parametrize("kind", [AlertKind.SPIKE, AlertKind.OLD_LETTER])
@@ -475,22 +483,21 @@ def test_failed_sends_do_not_make_a_rule_match_anew(orders, kind):
     assert len(notifications) == 1
 
 
-@pytest.mark.parametrize("scope", [IncidentScope.ALL, IncidentScope.NEEDS_PERSON])
-def test_letter_that_is_held_after_a_day_without_a_send_is_announced(scope):
-    use_rule(scope=scope)
+def test_letter_that_is_held_after_a_day_without_a_send_is_announced():
+    use_rule(outage_minutes=2 * 24 * 60)
     dead_letter_messages(1)
     check()
     pass_time(minutes=10)
     scan()  # No dispatcher runs, so the letter's turn never comes.
     pass_time(hours=23, minutes=55)
-    assert [tasks for tasks, _event in check_gists()] == [ORDER]
+    assert check() == []
 
     pass_time(minutes=5)
     scan()
 
     (notification,) = check()
-    assert notification.title.startswith(f"Action needed for {ORDER}")
-    assert "after a day" in notification.title
+    assert get_gist(notification.title) == (ORDER, ESCALATED)
+    assert "after a day" in notification.body
 
 
 @pytest.mark.parametrize("minutes", [60, 15])
@@ -502,7 +509,7 @@ def test_unfinished_work_calls_a_person_after_the_rules_time_and_automation_goes
 
     pass_time(minutes=1)
     (page,) = check()
-    assert page.title.startswith(f"Action needed for {ORDER}. The work is unfinished after {minutes} min")
+    assert f"unfinished after {minutes} min" in page.body
     run_schedule()
     assert check() == []
 
@@ -521,11 +528,11 @@ def test_released_letter_gets_its_hour_again():
     assert check() == []
 
     pass_time(hours=1)
-    assert check_gists() == [(ORDER, CONTINUES)]
+    assert check_gists() == [(ORDER, NEW)]
 
 
 def test_page_stays_open_while_a_recovery_may_still_fail(orders, fail_payment, operator):
-    use_rule(channel="pager")
+    use_rule(channel="pager", emergency_threshold=1)
     letter_id = fail_payment()
     check()
     orders.fix()
@@ -539,26 +546,27 @@ def test_page_stays_open_while_a_recovery_may_still_fail(orders, fail_payment, o
 
 def test_incident_whose_letters_are_held_is_not_said_to_need_no_action(fail_payment):
     fail_payment()
+    check()
     DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
     pass_time(hours=2)
 
     (notification,) = check()
 
-    assert notification.title.startswith("Set aside.")
+    assert notification.title.startswith("Held or muted.")
     assert not notification.needs_person
 
 
-@pytest.mark.parametrize("channel", ["default", "pager"])
-def test_incident_that_grows_tenfold_is_announced_again(orders, monkeypatch, channel):
-    monkeypatch.setattr(announcements, "MIN_GROWN_SIZE", 12)
+@pytest.mark.parametrize(("channel", "growth"), [("default", [(ORDER, "Incident grew")]), ("pager", [])])
+def test_incident_that_grows_tenfold_is_announced_again_in_chat(orders, monkeypatch, channel, growth):
+    monkeypatch.setattr(changes, "MIN_GROWN_SIZE", 12)
     RecoveryPolicy.objects.filter(is_default=False).update(mode="manual")
-    use_rule(channel=channel)
+    use_rule(channel=channel, emergency_threshold=1)
     gists = []
     for count in (1, 10, 1, 20):
         dead_letter_messages(count)
         gists.append(check_gists())
 
-    assert gists == [[(ORDER, NEW)], [], [(ORDER, "Incident has grown")], []]
+    assert gists == [[(ORDER, NEW)], [], growth, []]
 
 
 def test_merging_and_unmerging_repeat_nothing(orders, operator):
@@ -573,7 +581,7 @@ def test_merging_and_unmerging_repeat_nothing(orders, operator):
     assert check() == []
     heal(orders)
     pass_time(hours=1)
-    assert check_gists() == [(NOBODY, ENDED)] * 2
+    assert check_gists() == [(NOBODY, ENDED)]
 
     unmerge_group(group_id=merged_id, user=operator)
     assert check() == []
@@ -581,31 +589,29 @@ def test_merging_and_unmerging_repeat_nothing(orders, operator):
 
 def test_incident_of_many_pages_is_counted_exactly(orders, fail_payment, monkeypatch):
     monkeypatch.setattr(assignment, "BATCH_SIZE", 2)
-    monkeypatch.setattr(progress, "PAGE_SIZE", 2)
-    dead_letter_messages(2)
-    fail_payment()
-    dead_letter_messages(3)
-    heal(orders)
+    monkeypatch.setattr(reading, "BATCH_SIZE", 2)
+    letter_ids = [fail_payment() for _ in range(6)]
+    apply_event(letter_ids[:2] + letter_ids[3:], Event.GIVE_UP)
 
     (start,) = check()
 
-    assert get_gist(start.title, start.body) == (PAYMENT, NEW)
-    assert ": 5 recovered, 1 open." in start.body
+    assert get_gist(start.title) == (PAYMENT, NEW)
+    assert ": 5 given up, 1 unfinished." in start.body
 
 
 def test_incident_that_times_out_does_not_silence_the_others(orders, monkeypatch):
     def fetch_others(sql, params):
-        if Incident.objects.get(pk=params["incident_id"]).group_id == slow_group.pk:
+        if Incident.objects.get(fingerprint=slow_letter.error_fingerprint).pk in params:
             execute("DO $$ BEGIN RAISE query_canceled; END $$")
         return fetch_all(sql, params)
 
     dead_letter_messages(1)
     update_groups()
-    slow_group = FailureGroup.objects.get()
+    slow_letter = DeadLetter.objects.get()
     orders.error = KeyError
     dead_letter_messages(1)
     with monkeypatch.context() as patch:
-        patch.setattr(progress, "fetch_all", fetch_others)
+        patch.setattr(reading, "fetch_all", fetch_others)
         (first,) = check()
     (second,) = check()
 
@@ -621,7 +627,7 @@ def test_deleting_a_rule_deletes_its_incidents():
     AlertRule.objects.all().delete()
 
     assert not Incident.objects.exists()
-    assert not IncidentLetter.objects.exists()
+    assert not IncidentMessage.objects.exists()
 
 
 def create_groups(count):
@@ -631,7 +637,7 @@ def create_groups(count):
     for number in range(count):
         task = {"message_type": ORDER, "next_recovery_at": timezone.now()}
         if number % 2:
-            task = {"message_type": f"shop.task_{number}", "cause": "terminal"}
+            task = {"message_type": f"shop.task_{number}", "cause": "worker_lost"}
         DeadLetter.objects.create(pk=uuid4(), source_id=uuid4(), error_fingerprint=f"{number:016x}", **values | task)
     execute("SELECT deadletters_roll_up_groups(%s, 1)", [count])
     FailureGroup.objects.update(title="ValueError")
@@ -640,7 +646,7 @@ def create_groups(count):
 def test_fifty_groups_that_start_together_give_one_summary_that_names_every_task():
     create_groups(50)
     (start,) = check()
-    assert get_gist(start.title, start.body) == ("shop.task_1 and 24 more", "50 incidents started")
+    assert start.title == "Action needed. 50 incidents started"
     assert [number for number in range(1, 50, 2) if f"shop.task_{number}" not in start.body] == []
 
     DeadLetter.objects.update(recovery_status=RecoveryStatus.PERMANENTLY_FAILED)
@@ -663,7 +669,7 @@ def test_storm_in_one_source_does_not_hide_the_old_letters_of_another(monkeypatc
 
 
 def test_incidents_for_which_a_check_has_no_time_are_announced_once_by_the_next(monkeypatch):
-    monkeypatch.setattr(announcements, "CHECK_SECONDS", 0)
+    monkeypatch.setattr(incident_check, "CHECK_SECONDS", 0)
     create_groups(2)
 
     assert [len(check()) for _ in range(3)] == [1, 1, 0]
@@ -676,16 +682,17 @@ def test_stopped_run_is_not_announced_if_its_policy_continues(reason, expected):
     assert len(check()) == expected
 
 
-def test_pager_is_paged_only_while_a_person_is_needed(orders, fail_payment, monkeypatch):
-    use_rule(channel="pager")
+def test_pager_is_paged_only_during_an_emergency(orders, fail_payment, monkeypatch):
+    use_rule(channel="pager", emergency_threshold=1)
     with mock_pager(monkeypatch) as take_events:
         dead_letter_messages(1)
         assert take_events() == []
         first = fail_payment()
         (page,) = take_events()
         heal(orders)
-        pass_time(hours=2)
-        assert take_events() == []  # The incident has ended, but its payment still needs a person.
+        succeed(orders, PAYMENT)
+        pass_time(days=2)
+        assert take_events() == []  # The first payment is still open.
         fail_payment()
         (next_page,) = take_events()
         apply_event([first], Event.GIVE_UP)
@@ -694,19 +701,19 @@ def test_pager_is_paged_only_while_a_person_is_needed(orders, fail_payment, monk
         (next_resolution,) = take_events()
 
     assert page["event_action"] == "trigger"
-    assert page["payload"]["summary"].startswith("Action needed for pay")
+    assert page["payload"]["summary"].startswith("Emergency.")
     assert resolution["event_action"] == "resolve"
     assert resolution["dedup_key"] == page["dedup_key"]
     assert next_page["dedup_key"] != page["dedup_key"]
     assert next_resolution["dedup_key"] == next_page["dedup_key"]
 
 
-def test_pager_gets_a_key_for_each_of_many_incidents(monkeypatch):
-    use_rule(channel="pager")
+def test_emergencies_that_begin_together_give_one_page(monkeypatch):
+    use_rule(channel="pager", emergency_threshold=1)
     create_groups(12)
 
     with mock_pager(monkeypatch) as take_events:
-        assert len({event["dedup_key"] for event in take_events()}) == 6
+        assert len(take_events()) == 1
 
 
 def test_other_condition_is_resolved_on_a_pager_when_it_is_over(monkeypatch):

@@ -36,7 +36,7 @@ def test_outage_notifies_at_once_and_pages_after_an_hour(timeline, operator, is_
     assert [minute - start for minute, _notification in timeline.sent["default"]] == [0, 60]
     for _minute, notification in timeline.sent["default"] + timeline.sent["pager"]:
         assert ("Recovery is paused" in notification.body) == is_paused
-        assert ("automatic" in notification.title.lower()) != is_paused
+    assert ("automatic" in timeline.get_titles()[0]) != is_paused
 
 
 def test_pauses_neither_delay_nor_resolve_a_page(timeline, operator):
@@ -64,9 +64,9 @@ def test_notification_mentions_only_a_pause_of_its_own_source(timeline, operator
     assert ("Recovery is paused" in notification.body) == is_mentioned
 
 
-def test_letter_that_needs_a_person_still_calls_one(timeline, operator):
+def test_bug_still_pages(timeline, operator):
     pausing.pause(user=operator)
-    fail(Terminal("declined"))
+    fail(KeyError("total"), 2)
 
     timeline.run(2)
 

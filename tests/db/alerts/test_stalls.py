@@ -1,4 +1,7 @@
-"""Work that fails or waits is reported before it has letters. Attempts, delays and policies are the defaults."""
+"""Work that fails or waits is reported before it has letters.
+
+Attempts, delays and policies are the defaults. The rules page for a single message; `test_emergencies` has the default.
+"""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -6,8 +9,8 @@ from uuid import uuid4
 import pytest
 from django.db.models import Sum
 
-from deadletters.alerts.stalls import lanes
-from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, IncidentScope, Stall, TaskCount
+from deadletters.alerts.incidents import lanes
+from deadletters.models import AlertRule, DeadLetter, Disposition, FailureGroup, Incident, IncidentScope, TaskCount
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.groups.services import change_group
 from queues import Delay, Terminal, append_event, handles, projects, publish, send
@@ -43,17 +46,22 @@ class Orders:
         send(ORDER, {}, **options)
 
 
+@pytest.fixture(autouse=True)
+def page_for_one_message(timeline):
+    AlertRule.objects.update(emergency_threshold=1)
+
+
 @pytest.fixture
 def orders(timeline):
     return Orders()
 
 
-def test_bug_calls_a_person_within_six_minutes_and_names_the_type_the_build_and_the_backlog(timeline, orders):
+def test_bug_pages_within_six_minutes_and_names_the_type_the_build_and_the_backlog(timeline, orders):
     timeline.run(7, orders.place)
 
     ((minute, notification),) = timeline.sent["default"]
     assert minute == 5
-    assert notification.title.startswith(f"Action needed for {ORDER}.")
+    assert notification.title == f"Emergency. Incident started: KeyError in {ORDER}"
     assert notification.needs_person
     assert "build 1.0" in notification.body
     assert "Messages queued: 6." in notification.body
@@ -63,7 +71,7 @@ def test_bug_calls_a_person_within_six_minutes_and_names_the_type_the_build_and_
 
 
 @pytest.mark.slow
-def test_blocked_perspective_is_named_before_and_after_it_has_a_letter(timeline):
+def test_blocked_perspective_is_named_once_before_it_has_a_letter(timeline):
     @projects("revenue", "shop.Sold")
     def apply(message):
         raise KeyError("total")
@@ -72,23 +80,24 @@ def test_blocked_perspective_is_named_before_and_after_it_has_a_letter(timeline)
     # With the longest jitter, and rounded up to these steps, the ten attempts take over half an hour.
     timeline.run(36, lambda: append_event(f"order-{uuid4()}", "shop.Sold", {}), step=2)
 
-    stall, incident = (notification for _minute, notification in timeline.sent["default"])
-    assert stall.title.startswith("Action needed for revenue.")
-    assert "Messages queued: 4." in stall.body
-    assert "Perspective: revenue\nBuild: 1.0" in incident.body
+    ((_minute, start),) = timeline.sent["default"]
+    assert DeadLetter.objects.exists()
+    assert start.title.endswith("KeyError in revenue")
+    assert "Messages queued: 4." in start.body
+    assert "Perspective: revenue\nMessage type: shop.Sold" in start.body
     assert timeline.get_pages() == [(6, "trigger")]
 
 
-def test_only_a_success_is_announced_as_moving_again(timeline, orders):
+def test_incident_ends_when_its_messages_succeed(timeline, orders):
     timeline.run(6, orders.place)
     orders.error = None
     timeline.run(2, orders.place)
     timeline.run(10, step=5)
 
-    assert timeline.get_titles()[1:] == [f"Moving again. End of the stall of the type {ORDER}"]
+    assert timeline.get_titles()[1:] == [f"No action needed. Incident ended: KeyError in {ORDER}"]
     assert [action for _minute, action in timeline.get_pages()] == ["trigger", "resolve"]
     assert len({notification.key for _minute, notification in timeline.sent["pager"]}) == 1
-    assert not Stall.objects.exists()
+    assert not Incident.objects.exclude(due_at=None).exists()
 
 
 @pytest.mark.slow
@@ -108,26 +117,25 @@ def test_page_stays_open_when_the_messages_become_letters_and_until_those_are_de
 
 
 @pytest.mark.slow
-def test_letters_of_a_later_stall_get_their_own_page_if_that_of_the_queue_is_old(timeline, orders):
+def test_later_emergency_gets_one_page_of_its_own(timeline, orders):
     orders.place()
     timeline.run(70, step=5)
     handles("shop.Refund")(lambda _message: 1 / 0)
     send("shop.Refund", {})
     timeline.run(55, step=5)
 
-    first, second, letters = (notification for _minute, notification in timeline.sent["pager"])
-    assert second.key == first.key
-    assert letters.key != first.key
+    first, second = (notification for _minute, notification in timeline.sent["pager"])
+    assert second.key != first.key
 
 
 @pytest.mark.slow
-def test_pausing_a_stalled_type_resolves_its_page_without_claiming_a_success(timeline, orders):
+def test_pausing_a_failing_type_leaves_its_page_open(timeline, orders):
     timeline.run(6, orders.place)
     create_pause(ORDER)
     timeline.run(1)
 
-    assert timeline.get_titles()[1].startswith("Set aside.")
-    assert timeline.get_pages() == [(5, "trigger"), (6, "resolve")]
+    assert len(timeline.get_titles()) == 1
+    assert timeline.get_pages() == [(5, "trigger")]
 
 
 @pytest.mark.parametrize("is_own_policy", [False, True])
@@ -140,20 +148,22 @@ def test_outage_is_announced_with_its_next_retry_and_pages_nobody(timeline, orde
     timeline.run(10, orders.place)
 
     ((_minute, notification),) = timeline.sent["default"]
-    assert notification.title == f"Retrying automatically. Stall of the type {ORDER}"
+    assert notification.title == f"Retrying automatically. Incident started: {type(orders.error).__name__} in {ORDER}"
     assert notification.body.startswith("A retry is due at ")
     assert not notification.needs_person
     assert timeline.get_pages() == []
 
 
 @pytest.mark.slow
-def test_bug_during_an_outage_calls_a_person(timeline, orders):
+def test_bug_during_an_outage_pages(timeline, orders):
     orders.error = ConnectionRefusedError()
     timeline.run(6, orders.place)
     orders.error = KeyError()
-    timeline.run(1, orders.place)
+    timeline.run(8, orders.place)
 
-    assert timeline.get_pages() == [(6, "trigger")]
+    (page,) = timeline.list_opened_pages()
+    assert page.opened_at <= 11
+    assert "KeyError" in page.notification.title
 
 
 @pytest.mark.parametrize(("minutes", "called_at"), [(60, 60), (20, 20)])
@@ -171,9 +181,9 @@ def test_broker_that_is_down_names_its_destination_and_calls_after_the_rules_tim
     timeline.run(420, step=60)
 
     start, call = (notification for _minute, notification in timeline.sent["default"])
-    assert start.title == "Retrying automatically. Stall of the destination here"
+    assert start.title == "Retrying automatically. Incident started: Destination unreachable in here"
     assert "Connection refused" in start.body
-    assert call.title.startswith("Action needed for here.")
+    assert call.title == "Emergency. Incident escalated: Destination unreachable in here"
     assert timeline.get_pages() == [(called_at, "trigger")]
 
     monkeypatch.undo()
@@ -183,7 +193,7 @@ def test_broker_that_is_down_names_its_destination_and_calls_after_the_rules_tim
 
 
 @pytest.mark.slow
-def test_fifty_types_that_stall_together_give_one_summary_and_one_page(timeline):
+def test_fifty_types_in_two_batches_give_two_notifications_and_one_page(timeline):
     names = [f"shop.Task{number}" for number in range(50)]
     for name in names:
         handles(name)(lambda _message: 1 / 0)
@@ -191,12 +201,11 @@ def test_fifty_types_that_stall_together_give_one_summary_and_one_page(timeline)
         for name in batch:
             send(name, {})
         timeline.run(1)
-    timeline.run(6, step=3)
+    timeline.run(9, step=3)
 
-    ((_minute, summary),) = timeline.sent["default"]
-    assert "Stall of 50 types" in summary.body
-    assert [name for name in names if name not in summary.body] == []
-    assert len(timeline.get_pages()) == 1
+    first, second = (notification.body for _minute, notification in timeline.sent["default"])
+    assert [name for name in names if name not in first + second] == []
+    assert len(timeline.list_opened_pages()) == 1
 
 
 @pytest.mark.parametrize("stream", [None, "order-1"])
@@ -207,18 +216,18 @@ def test_overdue_work_is_reported_without_any_worker(timeline, orders, stream):
     timeline.check()
 
     ((_minute, notification),) = timeline.sent["pager"]
-    assert "no worker runs them" in notification.title
+    assert "no worker runs them" in notification.body
     assert "No worker is running." in notification.body
 
 
-def test_outage_whose_retries_nobody_makes_calls_a_person(timeline, orders):
+def test_outage_whose_retries_nobody_makes_pages(timeline, orders):
     orders.error = ConnectionRefusedError()
     timeline.run(1, orders.place)
     timeline.wait(6)
 
     timeline.check()
 
-    assert "no worker runs them" in timeline.get_titles("pager")[0]
+    assert "no worker runs them" in timeline.sent["pager"][0][1].body
 
 
 def test_resumed_work_gets_time_to_be_drained(timeline, orders):
@@ -234,18 +243,18 @@ def test_resumed_work_gets_time_to_be_drained(timeline, orders):
     assert timeline.sent == {}
 
 
-def test_type_with_other_successes_is_not_stalled(timeline):
+def test_message_that_keeps_failing_is_reported_although_others_succeed(timeline):
     handles(ORDER)(lambda message: 1 / message.payload)
     send(ORDER, 0)
 
     timeline.run(8, lambda: send(ORDER, 1), step=2)
 
-    assert timeline.sent == {}
+    assert timeline.get_pages() == [(6, "trigger")]
     assert TaskCount.objects.aggregate(total=Sum("failed_attempts")) == {"total": 4}
 
 
 @pytest.mark.slow
-def test_message_that_never_runs_out_of_attempts_calls_a_person_after_the_hour_although_others_succeed(timeline):
+def test_message_that_never_runs_out_of_attempts_keeps_its_page_until_it_is_gone(timeline):
     handles(ORDER)(lambda message: 1 / message.payload)
     send(ORDER, 0, max_attempts=100)
 
@@ -253,8 +262,7 @@ def test_message_that_never_runs_out_of_attempts_calls_a_person_after_the_hour_a
     InboxMessage.objects.all().delete()
     timeline.check()
 
-    assert timeline.get_pages() == [(70, "trigger"), (80, "resolve")]
-    assert "although others succeed" in timeline.get_titles()[0]
+    assert timeline.get_pages() == [(10, "trigger"), (80, "resolve")]
 
 
 @pytest.mark.slow
@@ -341,12 +349,12 @@ def test_scheduled_stopped_and_blocked_work_is_not_stalled(timeline, orders):
 
     timeline.run(12, step=3)
 
-    assert not Stall.objects.exists()
+    assert not Incident.objects.exclude(category="terminal").exists()
     assert timeline.get_pages() == []
 
 
 @pytest.mark.slow
-def test_letter_behind_a_held_one_is_not_said_to_be_retried(timeline):
+def test_letter_behind_a_held_one_names_it_when_it_escalates(timeline):
     @handles("shop.Pay")
     def pay(message):
         raise Terminal("Declined")
@@ -361,7 +369,7 @@ def test_letter_behind_a_held_one_is_not_said_to_be_retried(timeline):
     send("shop.Ship", {}, stream="order-1")
     timeline.run(65, step=5)
 
-    (blocked,) = [each for _minute, each in timeline.sent["default"] if each.title.startswith("Waiting for")]
+    (blocked,) = [each for _minute, each in timeline.sent["default"] if each.title.startswith("Emergency")]
     assert "shop.Ship" in blocked.title
     assert "shop.Pay" in blocked.body
     assert timeline.get_pages() == [(60, "trigger")]
@@ -381,7 +389,7 @@ def test_work_behind_a_running_message_is_stalled_only_if_that_keeps_failing(tim
     orders.place()
     for _ in range(failures):
         drain()
-        advance(minutes=1)
+        advance(minutes=5)
     running = InboxMessage.objects.get()
     orders.place()
     timeline.wait(10)
@@ -402,10 +410,14 @@ def test_slow_outage_behind_a_backlog_is_seen_and_not_blamed_on_the_workers(time
     drain_inline(INBOX, should_stop=iter([False, False, *[True] * 100]).__next__)
     assert InboxMessage.objects.filter(attempts=1).count() == 1
     timeline.wait(2)
+    timeline.check()
+    assert timeline.sent == {}
 
+    timeline.wait(3)
+    drain_inline(INBOX, should_stop=iter([False, False, *[True] * 100]).__next__)
     timeline.check()
 
-    assert timeline.get_titles() == [f"Retrying automatically. Stall of the type {ORDER}"]
+    assert timeline.get_titles() == [f"Retrying automatically. Incident started: ConnectionResetError in {ORDER}"]
 
 
 def test_page_is_resolved_when_its_rule_no_longer_covers_the_queue(timeline, orders):
@@ -424,7 +436,7 @@ def test_type_without_a_handler_gets_its_hour_and_then_needs_a_person(timeline):
     timeline.run(70, step=10)
 
     assert timeline.get_pages() == [(60, "trigger")]
-    assert timeline.get_titles()[0].startswith("Action needed for shop.PlaceOdrer.")
+    assert timeline.get_titles()[0].endswith(" in shop.PlaceOdrer")
 
 
 def test_notification_hides_the_secrets_of_the_payload(timeline):
@@ -475,7 +487,7 @@ def test_rule_that_gets_another_channel_calls_there_for_its_stalls(timeline, ord
     admin_client.post(url, get_form_data(admin_client.get(url), "#alertrule_form") | {"channel": "pager"})
     timeline.run(2)
 
-    assert timeline.get_pages() == [(11, "trigger")]
+    assert timeline.get_pages() == [(10, "trigger")]
 
 
 def test_stopped_beat_is_reported_until_it_ticks_again(timeline):

@@ -7,7 +7,7 @@ from django.db import connection
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.alerts.incidents import announcements
+from deadletters.alerts.incidents import check
 from deadletters.base.filters import LetterFilter
 from deadletters.common import stack_traces
 from deadletters.common.failures.failure import Failure
@@ -216,13 +216,13 @@ def test_new_incident_is_announced_ahead_of_more_open_ones_than_a_check_reads(me
     store_messages(memory, build_errors("ABCD"))
     refingerprint.update_groups()
     check_alerts()
-    monkeypatch.setattr(announcements, "MAX_FINDINGS", 1)
+    monkeypatch.setattr(check, "MAX_FINDINGS", 1)
 
     store_messages(MemoryConnector("quiet"), build_errors(["Quiet"]))
     refingerprint.update_groups()
 
     (notification,) = check_alerts()
-    assert "QuietError" in notification.body
+    assert "QuietError" in notification.title
 
 
 @pytest.mark.parametrize("storm_before", [4, 8])
@@ -232,13 +232,15 @@ def test_incident_of_another_source_is_announced_ahead_of_a_backlog(memory, aler
     store_messages(MemoryConnector("quiet"), build_errors(["Quiet"]))
     store_messages(memory, storm[storm_before:])
     refingerprint.update_groups()
-    announced = Incident.objects.filter(is_announced=True)
-    monkeypatch.setattr(announcements, "BACKLOG_INCIDENTS", 5)
-    monkeypatch.setattr(announcements, "time", Clock(lambda: announced.count() >= 4))
+    announced = Incident.objects.filter(announced_size__gt=0)
+    monkeypatch.setattr(check, "BACKLOG_INCIDENTS", 5)
+    read_incident = Mock(wraps=check.read_incident)
+    monkeypatch.setattr(check, "read_incident", read_incident)
+    monkeypatch.setattr(check, "time", Clock(lambda: read_incident.call_count >= 4))
 
     check_alerts()
 
-    groups = FailureGroup.objects.filter(pk__in=announced.values("group_id"))
+    groups = FailureGroup.objects.filter(fingerprints__fingerprint__in=announced.values("fingerprint"))
     assert len(groups) == 4
     assert {"QuietError", "AError"} <= {group.title for group in groups}  # The oldest of the backlog gets its turn too.
 

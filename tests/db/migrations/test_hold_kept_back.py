@@ -12,6 +12,7 @@ from deadletters.triage.letters.services import recover
 from queues import handles, send
 from queues.db import execute
 from tests.db.alerts.conftest import timeline as timeline
+from tests.db.migrations.old_incidents import create_old_incidents, old_incident_tables
 from tests.support.draining import drain
 from tests.support.factories import NOON, create_build, create_letter, create_run
 from tests.support.protocol import RemoteWorker
@@ -44,8 +45,20 @@ def old_columns(db):
 
 
 def migrate(*old_changes):
+    """Run the statements that concern letters. The others need the old tables of incidents."""
     update_groups()
-    for statement in [*old_changes, *migration.STATEMENTS]:
+    for_incidents = (migration.WATCH, migration.ANNOUNCE)
+    run_statements(*old_changes, *(each for each in migration.STATEMENTS if each not in for_incidents))
+
+
+def migrate_with_incidents(*old_changes):
+    with old_incident_tables() as apps:
+        create_old_incidents(apps, DeadLetter.objects.all())
+        run_statements(*old_changes, *migration.STATEMENTS)
+
+
+def run_statements(*statements):
+    for statement in statements:
         connection.schema_editor().execute(statement, None)
     stop_waiting_runs(None, connection.schema_editor())
 
@@ -138,24 +151,29 @@ def refused(timeline):
 
 
 @pytest.mark.parametrize("changes", [[f"{LETTERS} {MUTE}"], [f"{GROUPS} {RESOLUTION}"], []], ids=["mute", "fix", "run"])
+@pytest.mark.slow
 def test_held_letter_is_announced_once(timeline, refused, changes):
     if not changes:
         create_run([refused], plan={"wait_seconds": 600}, starts_at=NOON, state=RunState.PAUSED)
 
-    migrate(*changes)
+    migrate_with_incidents(*changes)
     timeline.run(30, step=10)
 
-    assert timeline.get_pages() == [(0, "trigger")]
     ((_minute, notification),) = timeline.sent["default"]
-    assert "upgrade" in notification.title
+    assert "upgrade" in notification.body
+    assert notification.needs_person
+
+    timeline.run(60, step=30)
+    assert timeline.get_pages() == [(60, "trigger")]
     assert DeadLetter.objects.get().recoveries_total == 0
 
 
+@pytest.mark.slow
 def test_held_letter_of_a_muted_group_is_announced_when_the_mute_ends(timeline, refused):
-    migrate(f"{GROUPS} muted_until = now() + interval '15 minutes'")
+    migrate_with_incidents(f"{GROUPS} muted_until = now() + interval '15 minutes'")
     timeline.run(30, step=10)
 
-    assert timeline.get_pages() == [(20, "trigger")]
+    assert [(minute, each.needs_person) for minute, each in timeline.sent["default"]] == [(20, True)]
 
 
 def test_letter_is_held_if_the_recovery_that_was_under_way_fails(timeline, refused, operator):

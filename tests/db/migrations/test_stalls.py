@@ -5,21 +5,23 @@ from importlib import import_module
 import pytest
 from django.db import connection
 
-from deadletters.models import DeadLetter, Incident, IncidentLetter
+from deadletters.models import DeadLetter
 from queues import handles, send
-from queues.store.controls import database_now
 from tests.db.alerts.conftest import timeline as timeline
+from tests.db.migrations.old_incidents import create_old_incidents, old_incident_tables
 from tests.support.waiting import create_policy
 
 migration = import_module("deadletters.migrations.0064_stalls")
 
 
+@pytest.mark.slow
 def test_messages_that_waited_for_the_upgrade_get_five_minutes(timeline):
     handles("shop.Notify")(lambda _message: None)
     send("shop.Notify", {})
     timeline.wait(30)
 
-    migration.forwards(None, connection.schema_editor())
+    with old_incident_tables():
+        migration.forwards(None, connection.schema_editor())
     for _ in range(2):
         timeline.check()
         timeline.wait(5)
@@ -37,10 +39,10 @@ def test_earlier_letters_that_lose_their_retry_get_an_hour_and_are_then_announce
     timeline.sent.clear()
     policy.delete()
     DeadLetter.objects.update(next_recovery_at=None)
-    Incident.objects.update(announced_letters=0)
-    IncidentLetter.objects.update(first_failed_at=database_now())
 
-    migration.forwards(None, connection.schema_editor())
+    with old_incident_tables() as apps:
+        create_old_incidents(apps, DeadLetter.objects.all())
+        migration.forwards(None, connection.schema_editor())
     timeline.run(90, step=30)
 
     assert timeline.get_pages() == [(180, "trigger")]

@@ -2,14 +2,12 @@
 
 import socket
 from collections import Counter
-from datetime import timedelta
 
 import pytest
-from django.db.models import F
 
 from deadletters import bootstrap
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.models import DeadLetter, Incident, PolicyMode, RecoveryStatus
+from deadletters.models import DeadLetter, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.upkeep import periodic
 from tests.support.draining import drain
@@ -83,13 +81,12 @@ class Night:
             for _ in range(MINUTES_TO_FINISH):
                 pass_time(MINUTE)
                 self.settle()
-        Incident.objects.update(last_failed_at=F("last_failed_at") - timedelta(hours=1))
         return sorted(mail["To"].partition("@")[0] for mail in mails)
 
     def take_notifications(self, count):
         """Return the tasks that need a person, and the event, of each new notification."""
         eventually(lambda: run_periodic_work() and len(self.notifications) >= count, "the notifications arrive")
-        gists = [get_gist(notification["title"], notification["message"]) for notification in self.notifications]
+        gists = [get_gist(notification["title"]) for notification in self.notifications]
         self.notifications.clear()
         return sorted(gists)
 
@@ -118,7 +115,7 @@ def test_two_outages_are_announced_and_finished_without_a_person(night):
     night.settle()
     assert night.take_notifications(2) == [("", NEW), (PAYMENT_TASK, NEW)]
     assert night.end_outage() == ["ada", "ben", "cleo"]
-    assert night.take_notifications(2) == [("", ENDED), (PAYMENT_TASK, ENDED)]
+    assert night.take_notifications(1) == [("", ENDED)]
 
     night.send(MAIL_TASK, "dan", "eva")
     night.settle()

@@ -384,5 +384,5 @@ def test_upgrade_announces_no_history_but_the_letters_that_are_held_afterwards(u
     """)
 
     assert notifications
-    assert [text for text in notifications if "Incident" in text.partition("Rule:")[0]] == []
-    assert [text for text in notifications if "without success" not in text] == []
+    assert [text for text in notifications if "(earlier letters)" not in text] == []
+    assert [text for text in notifications if "without success" not in text and "upgrade held" not in text] == []

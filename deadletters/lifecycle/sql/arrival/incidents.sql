@@ -10,15 +10,17 @@ LANGUAGE sql STABLE AS $$
        AND starts_with(p_message_type, r.message_type) AND (p_source, p_message_type) <> ('wh_outbox', {{alert_type}})
 $$;
 
--- A recovery that returns without its token gets a new letter, which inherits the count of sends. A message that a
--- person has dead-lettered is held from the start, and is no incident.
+-- A recovery that returns without its token gets a new letter, which inherits the count of sends. A message that an
+-- operator has removed is held from the start. It is no failure, and matters only if it blocks its stream.
 CREATE FUNCTION deadletters_note_new_letters() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_incident_letters (rule_id, dead_letter_id, failed_at)
-    SELECT r.rule_id, l.dead_letter_id, CASE WHEN l.recovery_attempts = 0 THEN clock_timestamp() END
-      FROM new_letters l, deadletters_get_incident_rules(l.source_table, l.message_type) r
+    INSERT INTO deadletters_incident_messages (rule_id, dead_letter_id, failed_at)
+    SELECT r.rule_id, l.dead_letter_id, CASE WHEN l.recovery_attempts = 0 AND NOT letter.is_removed THEN clock_timestamp() END
+      FROM new_letters l, deadletters_get_incident_rules(l.source_table, l.message_type) r,
+           LATERAL (SELECT (l.cause = 'operator' AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}) IS TRUE
+           ) AS letter(is_removed)
      WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-       AND (l.cause = 'operator' AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}) IS NOT TRUE;
+       AND (NOT letter.is_removed OR l.stream_id IS NOT NULL);
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_note_new_letters AFTER INSERT ON wh_dead_letters
@@ -29,7 +31,7 @@ CREATE TRIGGER deadletters_note_new_letters AFTER INSERT ON wh_dead_letters
 -- Notes a letter that has failed again, or that the system has held. The failure is new unless it is a recovery's.
 CREATE FUNCTION deadletters_note_changed_letter() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_incident_letters (rule_id, dead_letter_id, failed_at)
+    INSERT INTO deadletters_incident_messages (rule_id, dead_letter_id, failed_at)
     SELECT r.rule_id, NEW.dead_letter_id,
            CASE WHEN NEW.occurrence_count > OLD.occurrence_count
                  AND (OLD.recoveries_total = 0 OR OLD.recovery_status = {{RecoveryStatus.RECOVERED}})
@@ -46,10 +48,10 @@ CREATE TRIGGER deadletters_note_changed_letter AFTER UPDATE OF occurrence_count,
     EXECUTE FUNCTION deadletters_note_changed_letter();
 
 -- With a cascade in Django, the admin would load all of these rows to confirm the deletion of a rule.
-CREATE FUNCTION deadletters_forget_incident_letters() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION deadletters_forget_incident_messages() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    DELETE FROM deadletters_incident_letters WHERE rule_id = OLD.id;
+    DELETE FROM deadletters_incident_messages WHERE rule_id = OLD.id;
     RETURN NULL;
 END $$;
-CREATE TRIGGER deadletters_forget_incident_letters AFTER DELETE ON deadletters_alert_rules
-    FOR EACH ROW EXECUTE FUNCTION deadletters_forget_incident_letters();
+CREATE TRIGGER deadletters_forget_incident_messages AFTER DELETE ON deadletters_alert_rules
+    FOR EACH ROW EXECUTE FUNCTION deadletters_forget_incident_messages();

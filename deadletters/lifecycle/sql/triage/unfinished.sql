@@ -52,13 +52,21 @@ $$;
 
 -- Returns the groups that need a person although automation has their letters. source: '' for all of their sources.
 --
--- An alert has said so or, if no rule watches the whole source, the policies have had no success for the default time.
+-- These are the current groups of the oldest letters of each outage that has become an emergency. If no rule watches a whole
+-- source, they are the groups in which the policies have had no success for the default time.
 CREATE FUNCTION deadletters_list_overdue_groups(p_now timestamptz) RETURNS TABLE (group_id uuid, source text)
-LANGUAGE sql STABLE AS $$
+LANGUAGE sql STABLE SET enable_nestloop = on AS $$  -- Its lookups need the nested loops that deadletters_count_unfinished disables.
     WITH rules AS (SELECT * FROM deadletters_alert_rules WHERE kind = 'incident' AND is_enabled)
-    SELECT unnest(i.called_groups), r.source FROM deadletters_incidents i JOIN rules r ON r.id = i.rule_id
-    UNION
-    SELECT unnest(s.called_groups), s.source FROM deadletters_stalls s JOIN rules r ON r.id = s.rule_id
+    SELECT f.group_id, i.source
+      FROM deadletters_incidents i JOIN rules r ON r.id = i.rule_id
+     CROSS JOIN LATERAL (
+           SELECT DISTINCT l.error_fingerprint AS fingerprint, l.error_fingerprint_version AS version
+             FROM (SELECT n.dead_letter_id FROM deadletters_incident_messages n
+                    WHERE n.rule_id = i.rule_id AND n.incident_id = i.id ORDER BY n.id LIMIT 1000) n
+            CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = n.dead_letter_id LIMIT 1) l
+            WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} OR l.next_recovery_at IS NOT NULL) error
+      JOIN deadletters_group_fingerprints f ON (f.fingerprint, f.version) = (error.fingerprint, error.version)
+     WHERE i.page_id IS NOT NULL AND i.emergency = 'outage'
     UNION
     SELECT run.group_id, run.source FROM deadletters_list_started_runs(true) run
      WHERE run.is_by_policy AND run.waiting_since <= p_now - {{default_outage_minutes}} * interval '1 minute'

@@ -1,15 +1,18 @@
-"""The pages agree with an alert that calls a person for letters that automation has."""
+"""The dashboard agrees with an alert that an outage has become an emergency."""
 
 from datetime import timedelta
 
 import pytest
 from django.utils import timezone
 
-from deadletters.models import AlertRule, DeadLetter, FailureGroup, Stall
+from deadletters.lifecycle.rules import Event
+from deadletters.lifecycle.transitions import apply_event
+from deadletters.models import AlertRule, DeadLetter, Decision, FailureGroup
 from deadletters.reports.backlog import get_backlog
-from queues.core.sources import INBOX
+from queues import send
+from queues.db import fetch_all
 from tests.support.html import select
-from tests.support.runs import OrderHandler, dead_letter_messages
+from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
 from tests.support.waiting import create_policy, run_schedule
 
 
@@ -20,6 +23,10 @@ def orders(timeline):
     dead_letter_messages(1)
     timeline.check()
     return handler
+
+
+def list_overdue():
+    return fetch_all("SELECT * FROM deadletters_list_overdue_groups(now())")
 
 
 def list_needing_person():
@@ -41,19 +48,18 @@ def test_overdue_incident_lists_the_group_that_its_letter_is_in_now(timeline, or
     assert select(admin_client.get(group.get_absolute_url()), "#next [data-overdue]")
 
 
-@pytest.mark.parametrize("has_called", [False, True])
-def test_stall_that_has_called_a_person_lists_the_groups_of_its_letters(timeline, orders, has_called):
-    since = timezone.now() - timedelta(minutes=10)
-    Stall.objects.create(
-        rule=AlertRule.objects.first(),
-        source=INBOX,
-        lane=DeadLetter.objects.get().message_type,
-        started_at=since,
-        first_seen_at=since,
-        is_announced=True,
-        called_at=since if has_called else None,
-    )
+def test_old_page_does_not_make_the_next_outage_of_its_group_overdue(timeline, orders):
+    timeline.wait(61)
+    timeline.check()
+    assert list_overdue()
+    apply_event([DeadLetter.objects.get().pk], Event.HOLD, Decision.EXHAUSTED)
+    orders.fix()
+    send("test.N", 0)
+    drain_inbox()
+    orders.fails = lambda _payload: True
 
+    dead_letter_messages(1)
     timeline.check()
 
-    assert bool(list_needing_person()) == has_called
+    assert timeline.get_pages() == [(61, "trigger")]
+    assert not list_overdue()

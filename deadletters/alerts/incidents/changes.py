@@ -1,0 +1,71 @@
+"""Compare an incident's verdict with its stored state, to find what chat has yet to hear. Every function is pure."""
+
+from enum import StrEnum
+from typing import NamedTuple
+
+from deadletters.alerts.incidents.facts import IncidentFacts
+from deadletters.alerts.incidents.rules import DAY, Context, Verdict, is_in_scope
+from deadletters.models.alerts import IncidentCategory, Severity
+
+GROWTH_FACTOR = 10
+MIN_GROWN_SIZE = 100
+"""An incident is announced again at GROWTH_FACTOR times the size of its last notification, but not below this size."""
+
+
+class Event(StrEnum):
+    """A change of an incident. In a notification, the value follows the word "Incident"."""
+
+    STARTED = "started"
+    ESCALATED = "escalated"
+    GREW = "grew"
+    REGRESSED = "continued"
+    ENDED = "ended"
+    STARTED_AND_ENDED = "started and ended"
+
+
+class Change(NamedTuple):
+    facts: IncidentFacts
+    verdict: Verdict
+    event: Event
+
+
+def find_event(facts: IncidentFacts, verdict: Verdict, context: Context) -> Event | None:
+    """Return the change to announce in chat, or None."""
+    incident = facts.incident
+    if not is_in_scope(incident, context.rule):
+        return None
+    if incident.category == IncidentCategory.TERMINAL and not (incident.emergency or verdict.emergency):
+        return Event.STARTED if _is_daily_notification_due(facts) else None
+
+    if verdict.severity > incident.severity:
+        return Event.ESCALATED if incident.severity else Event.STARTED
+    if verdict.severity < incident.severity:
+        is_muted = bool(facts.cohorts) and all(cohort.is_muted for cohort in facts.cohorts)
+        return None if is_muted else Event.ENDED
+    return _find_event_at_same_severity(facts)
+
+
+def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
+    incident = facts.incident
+    if incident.severity == Severity.NONE:
+        if facts.open_cohorts or not facts.has_unmuted_letters or not incident.has_new_failures:
+            return None
+        if not facts.unfinished_cohorts:  # The letters were held until now, or have come and gone between two checks.
+            return Event.ENDED if incident.is_announced else Event.STARTED_AND_ENDED
+        if not incident.is_announced:  # Unlike a mute, the hold of a group does not hide its new letters from chat.
+            return Event.STARTED
+
+    if incident.regressed_at and incident.notified_at and incident.regressed_at > incident.notified_at:
+        return Event.REGRESSED
+    if incident.is_announced and facts.size >= max(GROWTH_FACTOR * incident.announced_size, MIN_GROWN_SIZE):
+        return Event.GREW
+    return None
+
+
+def _is_daily_notification_due(facts: IncidentFacts) -> bool:
+    """Return True if a `Terminal` letter has arrived at least a day after the last notification about its error."""
+    cohorts = [cohort for cohort in facts.unfinished_cohorts if not cohort.is_muted]
+    if not cohorts:
+        return False
+    last_arrival = max(max(cohort.failure_times) for cohort in cohorts)
+    return facts.incident.notified_at is None or last_arrival >= facts.incident.notified_at + DAY

@@ -1,0 +1,266 @@
+"""Check the incidents of one rule: read the facts, decide, and notify about the differences."""
+
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+from itertools import chain, zip_longest
+from operator import attrgetter
+from uuid import uuid4
+
+from django.db import OperationalError, transaction
+from django.db.models import Exists, Max, OuterRef, Q
+
+from deadletters.alerts.conditions import MAX_FINDINGS
+from deadletters.alerts.findings import Finding
+from deadletters.alerts.incidents import assignment, rules, texts
+from deadletters.alerts.incidents.changes import Change, Event, find_event
+from deadletters.alerts.incidents.errors import Categorizer
+from deadletters.alerts.incidents.facts import IncidentFacts
+from deadletters.alerts.incidents.lanes import WATCH_LIMIT, Lane, LaneKey, find_lanes, read_lane_facts
+from deadletters.alerts.incidents.reading import BATCH_SIZE, read_incident
+from deadletters.alerts.incidents.rules import Context, Verdict
+from deadletters.base.timeouts import is_timeout
+from deadletters.conf import conf
+from deadletters.models import Alert, AlertRule, GroupFingerprint, Incident, IncidentMessage, IncidentScope
+from deadletters.models.alerts import IncidentCategory, Severity
+from deadletters.triage.letters.backlogs import find_newest_work
+from queues.core.sources import SOURCES
+from queues.logs import get_logger
+from queues.models import ServiceInstance, StreamBlock
+
+log = get_logger(__name__)
+
+BEAT = "beat"
+"""The key of the alert about a stopped beat. The other alerts of a rule about incidents are pages."""
+CHECK_SECONDS = 10
+"""The time for each of these: assigning queued messages, assigning letters, and reading incidents.
+
+A rule leaves the rest to its next check.
+"""
+MIN_QUIET_INCIDENTS = 50
+QUIET_TURNS = 8
+"""Incidents without recent failures take turns. A check reads one in QUIET_TURNS, but at least MIN_QUIET_INCIDENTS."""
+BACKLOG_INCIDENTS = 50
+"""With this many due incidents, a check may not reach them all."""
+LARGE_INCIDENT = 10_000
+LARGE_PAUSE = timedelta(seconds=10)
+"""The time between two reads of an incident, for each LARGE_INCIDENT unfinished messages, up to MAX_PAUSE."""
+MAX_PAUSE = timedelta(minutes=4)
+
+_INCIDENT_SQL = """
+SELECT incident_id FROM deadletters_incident_messages
+ WHERE dead_letter_id = l.dead_letter_id AND rule_id + 0 = {rule_id:d} AND incident_id IS NOT NULL ORDER BY id DESC
+"""
+
+
+def check_incidents(rule: AlertRule, now: datetime, *, is_pager: bool) -> list[Finding]:
+    """Update a rule's incidents, and return the findings that its channel has yet to hear.
+
+    The caller locks the rule, and sends the findings in the same transaction, so that a killed check loses none.
+
+    Args:
+        is_pager: The channel opens and resolves pages by their keys. It hears only of emergencies.
+    """
+    context = Context(rule=rule, now=now, quiet_period=timedelta(seconds=conf().incident_quiet_seconds))
+    all_facts = _read_facts(context)
+    verdicts = rules.decide(all_facts, context)
+
+    changes, new_emergencies = [], []
+    former_emergencies: dict[int, list[Incident]] = defaultdict(list)
+    for facts in all_facts:
+        incident, verdict = facts.incident, verdicts[facts.incident.pk]
+        event = find_event(facts, verdict, context)
+        if event:
+            changes.append(Change(facts, verdict, event))
+        if verdict.emergency and not incident.page_id:
+            new_emergencies.append(Change(facts, verdict, Event.STARTED))
+        elif incident.page_id and not verdict.emergency:
+            former_emergencies[incident.page_id].append(incident)
+        _save(facts, verdict, event, context)
+
+    triggered_pages = _assign_pages(new_emergencies, context)
+    resolved_pages = _delete_resolved_pages(rule)
+
+    if not is_pager and rule.scope != IncidentScope.EMERGENCIES:
+        return texts.describe_changes(changes, context)
+    findings = [texts.describe_resolution(page, former_emergencies[page.pk], rule) for page in resolved_pages]
+    for page, emergencies in triggered_pages.items():
+        # A pager adds a later trigger to the open page. Any other channel would alert its reader again.
+        if is_pager or page.opened_at == now:
+            findings.append(texts.describe_page(page, emergencies, context))
+    return findings
+
+
+def forget_notifications(rule: AlertRule) -> None:
+    """Make the next check announce a rule's unfinished incidents again, because the rule has another channel."""
+    rule.incidents.update(severity=Severity.NONE, emergency="", page=None, notified_at=None, announced_size=0)
+    rule.alerts.all().delete()
+
+
+def _read_facts(context: Context) -> list[IncidentFacts]:
+    """Assign the new failures, and return the facts of the incidents that are due. The others stay as they are."""
+    rule, now = context.rule, context.now
+    categorizer = Categorizer()
+    _delete_obsolete_incidents(context)
+    lanes, unread_sources = _read_queues(context)
+    _assign_queued_messages(lanes, categorizer, context)
+    assignment.assign_letters(context, categorizer, deadline=time.monotonic() + CHECK_SECONDS)
+
+    incidents = _list_due_incidents(context)
+    lane_facts = read_lane_facts({(incident.source, incident.lane) for incident in incidents}, lanes, now)
+    deadline = time.monotonic() + CHECK_SECONDS
+    all_facts, visited_ids = [], []
+    for incident in incidents:
+        if incident.category == IncidentCategory.NOT_DRAINED and incident.source in unread_sources:
+            continue
+        visited_ids.append(incident.pk)
+        with _skip_on_timeout("incident_timed_out", rule_id=rule.pk, fingerprint=incident.fingerprint):
+            all_facts.append(read_incident(incident, lane_facts[incident.source, incident.lane], categorizer, now))
+        if time.monotonic() >= deadline:
+            break
+    Incident.objects.filter(pk__in=visited_ids).update(due_at=now)  # Their next turn is after the others'.
+    return sorted(all_facts, key=lambda facts: facts.incident.started_at)
+
+
+@contextmanager
+def _skip_on_timeout(log_event: str, **log_fields: object) -> Iterator[None]:
+    """Roll a block back if a statement times out, so that one slow queue or incident does not silence the rule."""
+    try:
+        with transaction.atomic():
+            yield
+    except OperationalError as error:
+        if not is_timeout(error):
+            raise
+        log.error(log_event, **log_fields)
+
+
+def _delete_obsolete_incidents(context: Context) -> None:
+    """Delete old finished incidents, and all incidents outside an edited rule's source.
+
+    The last incident of an error stays for as long as the error has a group, to tell that the error is not new.
+    """
+    rule = context.rule
+    has_group = Exists(GroupFingerprint.objects.filter(fingerprint=OuterRef("fingerprint")))
+    later = rule.incidents.filter(fingerprint=OuterRef("fingerprint"), last_failed_at__gt=OuterRef("last_failed_at"))
+    yesterday = context.now - rules.DAY
+    old = rule.incidents.filter(due_at=None, started_at__lt=yesterday).exclude(notified_at__gte=yesterday)
+    old.filter(~has_group | Exists(later)).delete()
+    if rule.source:
+        outside_ids = list(rule.incidents.exclude(source=rule.source).values_list("pk", flat=True))
+        rule.incident_messages.filter(incident__in=outside_ids).delete()
+        rule.incidents.filter(pk__in=outside_ids).delete()
+
+
+def _read_queues(context: Context) -> tuple[dict[LaneKey, Lane], set[str]]:
+    """Return the lanes of the rule's built-in queues that have work, and the queues whose reading has timed out."""
+    rule = context.rule
+    if rule.scope == IncidentScope.NEW:  # Only the group of a letter tells whether an error is new.
+        return {}, set()
+    lanes: dict[LaneKey, Lane] = {}
+    unread_sources = {source for source in SOURCES if rule.source in ("", source)}
+    for source in sorted(unread_sources):
+        with _skip_on_timeout("queue_check_timed_out", rule_id=rule.pk, source=source):
+            lanes |= find_lanes(source, context.now, watch_limit=max(WATCH_LIMIT, rule.emergency_threshold))
+            unread_sources.remove(source)
+    return lanes, unread_sources
+
+
+def _assign_queued_messages(lanes: Mapping[LaneKey, Lane], categorizer: Categorizer, context: Context) -> None:
+    deadline = time.monotonic() + CHECK_SECONDS
+    for (source, name), lane_facts in read_lane_facts(lanes.keys(), lanes, context.now).items():
+        if lane_facts.is_paused:
+            continue
+        assignment.assign_queued_messages(context, source, lanes[source, name], lane_facts, categorizer)
+        if lane_facts.is_overdue:
+            assignment.start_not_drained_incident(context, source, lanes[source, name])
+        if time.monotonic() >= deadline:
+            break
+
+
+def _list_due_incidents(context: Context) -> list[Incident]:
+    """Return the incidents to read, the longest due first.
+
+    In a backlog, they alternate with the incidents of each source's newest letters, so that a storm in one source does
+    not delay the alerts of another.
+    """
+    rule = context.rule
+    due = rule.incidents.filter(due_at__lte=context.now).order_by("due_at", "started_at")
+    is_recent = Q(last_failed_at__gt=context.now - rules.WINDOW)
+    recent = list(due.filter(is_recent)[:MAX_FINDINGS])
+    all_quiet = due.exclude(is_recent)
+    quiet = list(all_quiet[:MIN_QUIET_INCIDENTS])
+    if len(quiet) == MIN_QUIET_INCIDENTS:
+        quiet += all_quiet[MIN_QUIET_INCIDENTS : max(all_quiet.count() // QUIET_TURNS + 1, MIN_QUIET_INCIDENTS)]
+        # An earlier failure in the same lane can make a recent one an emergency, so it cannot wait for its turn.
+        earlier = all_quiet.filter(lane__in={each.lane for each in recent}, page=None, last_failed_at__isnull=False)
+        quiet += earlier.order_by("-last_failed_at")[:MIN_QUIET_INCIDENTS]
+    incidents = sorted(dict.fromkeys(recent + quiet), key=attrgetter("due_at"))
+    if len(incidents) < BACKLOG_INCIDENTS:
+        return incidents
+    newest_ids = find_newest_work(_INCIDENT_SQL.format(rule_id=rule.pk), MAX_FINDINGS)
+    by_id = due.filter(is_recent).in_bulk(newest_ids)
+    newest = [by_id[pk] for pk in newest_ids if pk in by_id]
+    return list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(newest, incidents)))))
+
+
+def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: Context) -> None:
+    """Store a verdict, and stop watching the finished messages. `facts.incident` keeps its earlier values."""
+    incident = facts.incident
+    values: dict[str, object] = {}
+    if verdict.severity != incident.severity:
+        values.update(severity=verdict.severity, emergency=verdict.emergency or "", page=None)
+    if event:
+        values.update(notified_at=context.now, announced_size=max(facts.size, 1))
+    if facts.finished_row_ids:
+        values.update(outcomes=facts.outcomes)
+    unfinished = sum(cohort.size for cohort in facts.unfinished_cohorts)
+    if not unfinished and verdict.severity is Severity.NONE:
+        values.update(due_at=None)
+    elif unfinished >= LARGE_INCIDENT:
+        values.update(due_at=context.now + min(unfinished // LARGE_INCIDENT * LARGE_PAUSE, MAX_PAUSE))
+    if values:
+        Incident.objects.filter(pk=incident.pk).update(**values)
+
+    for start in range(0, len(facts.finished_row_ids), BATCH_SIZE):
+        IncidentMessage.objects.filter(pk__in=facts.finished_row_ids[start : start + BATCH_SIZE]).delete()
+    if incident.category == IncidentCategory.TERMINAL and not verdict.emergency:
+        _forget_old_terminal_letters(incident, context)
+
+
+def _forget_old_terminal_letters(incident: Incident, context: Context) -> None:
+    """Stop watching the `Terminal` letters that can no longer cause an emergency. The overview still lists them."""
+    blocks_stream = Exists(StreamBlock.objects.filter(pk=OuterRef("dead_letter_id")))
+    old = context.rule.incident_messages.filter(
+        ~blocks_stream, incident=incident, first_failed_at__lt=context.now - rules.WINDOW
+    )
+    IncidentMessage.objects.filter(pk__in=old.values("pk")[:BATCH_SIZE]).delete()
+
+
+def _assign_pages(emergencies: Sequence[Change], context: Context) -> dict[Alert, list[Change]]:
+    """Add each new emergency to an open page or a new one, and return the emergencies by page."""
+    if not emergencies:
+        return {}
+    rule = context.rule
+    paged = list(rule.incidents.filter(page__isnull=False).select_related("page").order_by("-page__last_seen_at"))
+    workers_seen_at = ServiceInstance.objects.aggregate(at=Max("last_heartbeat_at"))["at"]
+    new_page = None
+    by_page = defaultdict(list)
+    for change in emergencies:
+        page = rules.choose_page(change.facts.incident, change.verdict, paged, context, workers_seen_at=workers_seen_at)
+        if page is None:
+            new_page = new_page or rule.alerts.create(key=f"page-{uuid4()}", last_seen_at=context.now)
+            page = new_page
+        by_page[page].append(change)
+    for page, changes in by_page.items():
+        Incident.objects.filter(pk__in=[change.facts.incident.pk for change in changes]).update(page=page)
+    return by_page
+
+
+def _delete_resolved_pages(rule: AlertRule) -> list[Alert]:
+    """Delete and return the pages that have no emergency left."""
+    pages = list(rule.alerts.filter(incidents=None).exclude(key=BEAT))
+    if pages:
+        Alert.objects.filter(pk__in=[page.pk for page in pages]).delete()
+    return pages

@@ -1,0 +1,133 @@
+"""Tell outages and `Terminal` failures from other errors, in the same way for letters and for queued messages."""
+
+import json
+from collections.abc import Collection
+from datetime import datetime
+from functools import cache
+from typing import NamedTuple
+from uuid import UUID
+
+from django.db.models import F, OuterRef, Subquery
+from django.db.models.fields.json import KT
+
+from deadletters.common.exceptions import MessageTooLarge, Unpublishable
+from deadletters.contents.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
+from deadletters.contents.payloads.secrets import load_message_secrets
+from deadletters.lifecycle.rules import RUNS_ONCE
+from deadletters.models.alerts import IncidentCategory
+from deadletters.models.letters import LetterFacts
+from queues.core.exceptions import ExchangeRefused, NoRoute, NotReady, TransactionMisuse
+from queues.core.outcomes import OUTAGE_REASONS, Cause, FailureReason
+from queues.core.sources import PERSPECTIVES
+from queues.db import Row, fetch_all
+from queues.drainer.delivery import WORKER_LOST_MESSAGE
+from queues.models import StoredEvent
+from queues.models.messages import MODELS
+from queues.transports.routes import get_transport
+
+_QUEUE_ERRORS = {cls.__name__ for cls in (ExchangeRefused, MessageTooLarge, TransactionMisuse, Unpublishable)}
+"""The queues store these errors as terminal, although the application has not declared them so.
+
+Unlike those of other packages, their classes are stored without a module.
+"""
+
+_POLICY_SQL = """
+SELECT deadletters_get_cause(%(cause)s, %(failure_reason)s, %(source_reason)s) AS cause,
+       p.is_automatic AND p.max_recoveries > 0 OR p.awaits_error AS may_recover
+  FROM deadletters_evaluate_policy(%(facts)s) p
+"""
+
+
+class Categorizer:
+    """Categorizes failures. It caches the recovery policies' results, so use a new instance for each check."""
+
+    def __init__(self) -> None:
+        self._evaluate_policy = cache(_evaluate_policy)
+
+    def get_category(self, failure: LetterFacts) -> IncidentCategory:
+        is_unexpected = failure.source_reason == RUNS_ONCE or failure.error_class in _QUEUE_ERRORS
+        if self._evaluate_policy(failure).cause == Cause.TERMINAL and not is_unexpected:
+            return IncidentCategory.TERMINAL
+        if failure.failure_reason in OUTAGE_REASONS or self.has_automatic_policy(failure):
+            return IncidentCategory.OUTAGE
+        return IncidentCategory.ERROR
+
+    def has_automatic_policy(self, failure: LetterFacts) -> bool:
+        return bool(self._evaluate_policy(failure).may_recover)
+
+
+def _evaluate_policy(failure: LetterFacts) -> Row:
+    values = failure._asdict()
+    return fetch_all(_POLICY_SQL, {**values, "facts": json.dumps(values)})[0]
+
+
+def get_letter_facts(row: Row) -> LetterFacts:
+    """Return the `LetterFacts` of a row that has a column for each."""
+    return LetterFacts._make(getattr(row, name) for name in LetterFacts._fields)
+
+
+def categorize_unreachable(destination: str) -> IncidentCategory:
+    """Return the category of an unreachable destination. A missing or broken route does not clear by itself."""
+    try:
+        get_transport(destination)
+    except (NoRoute, NotReady):
+        return IncidentCategory.ERROR
+    return IncidentCategory.OUTAGE
+
+
+class QueuedError(NamedTuple):
+    """The last error of a queued message, with the fingerprint and the facts that its letter would have.
+
+    `text` and the fingerprint's description can quote a secret of the payload. To show them, use `hide_secrets`.
+    """
+
+    message_id: UUID
+    failing_since: datetime | None
+    text: str
+    fingerprint: Fingerprint
+    facts: LetterFacts
+
+    def hide_secrets(self) -> Fingerprint:
+        """Return a fingerprint whose title and message are free of the payload's secrets. Reads the payload."""
+        secrets = load_message_secrets(self.facts.source_table, [self.message_id])[self.message_id]
+        text = secrets.hide(self.text)
+        return compute_fingerprint(text, cause=self.facts.cause or "", reason=self.facts.failure_reason or 0)
+
+
+def load_queued_errors(source: str, message_ids: Collection[UUID]) -> dict[UUID, QueuedError]:
+    """Return the last error of each message, by its ID. A message that has left its queue is omitted."""
+    if not message_ids:
+        return {}
+    event_type = Subquery(StoredEvent.objects.filter(event_id=OuterRef("event_id")).values("event_type")[:1])
+    messages = MODELS[source].objects.filter(pk__in=message_ids)
+    rows = messages.annotate(
+        type=event_type if source == PERSPECTIVES else F("message_type"),
+        custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"),
+    ).values_list("pk", "type", "failing_since", "error", "failure_reason", "custom_key", named=True)
+    load_secrets = cache(lambda: load_message_secrets(source, message_ids))  # Most fingerprints do not need them.
+
+    def describe(row: Row) -> QueuedError:
+        text, cause, reason = row.error or "", Cause.ATTEMPTS_EXHAUSTED, row.failure_reason
+        if reason == FailureReason.LEASE_EXPIRED:
+            text, cause = WORKER_LOST_MESSAGE, Cause.WORKER_LOST
+        elif reason in (None, FailureReason.UNKNOWN):
+            reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
+        fingerprint = compute_fingerprint(
+            text,
+            cause=cause,
+            reason=reason,
+            message_type=row.type or "",
+            custom_key=row.custom_key,
+            hide=lambda part: load_secrets()[row.pk].hide(part),
+        )
+        facts = LetterFacts(
+            source_table=source,
+            message_type=row.type or "",
+            cause=cause.value,
+            failure_reason=int(reason),
+            error_class=fingerprint.error_class,
+            error_code=fingerprint.error_code,
+        )
+        return QueuedError(row.pk, row.failing_since, text, fingerprint, facts)
+
+    return {row.pk: describe(row) for row in rows}

@@ -1,0 +1,165 @@
+"""Read the lanes of the built-in queues, to find failing and overdue messages before they have dead letters."""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from uuid import UUID
+
+from django.db.models import Max, QuerySet
+
+from deadletters.alerts.incidents.facts import LaneFacts
+from deadletters.alerts.incidents.rules import LASTING
+from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
+from deadletters.models import TaskCount
+from deadletters.triage.queues.queries import pauses
+from queues.conf import conf
+from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
+from queues.core.registry import registry
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
+from queues.db import fetch_all
+from queues.models import Perspective, PerspectiveSubscription
+from queues.models.events import Stage
+from queues.workers import heartbeat
+
+MOVING_FOR = timedelta(minutes=1)
+"""For this long after a success, a lane without failed attempts is not read. That spares the busy ones."""
+SCAN_LIMIT = 1_000
+"""The most lanes of a queue, and the most messages at either end of each, that a check reads."""
+WATCH_AFTER = timedelta(minutes=1)
+"""A message joins an incident once it has been failing for this long. Most failed messages succeed sooner."""
+WATCH_LIMIT = 20
+"""For each class of error, a check adds this many of a lane's oldest and newest messages to incidents.
+
+The others are added when those have finished, or when they become letters. The limit keeps a backlog cheap to check.
+"""
+
+LaneKey = tuple[str, str]
+"""The source and the name of a lane."""
+
+
+class QueueState(StrEnum):
+    UNREACHABLE = "unreachable"
+    FAILING = "failing"
+    RUNNING = "running"
+    WAITING = "waiting"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Messages:
+    """The messages of a lane that are in one state, and have one class of error. See `queues/sql/stalls.sql`."""
+
+    lane: str
+    state: str
+    message_id: UUID
+    since: datetime
+    due_at: datetime | None
+    last_due_at: datetime
+    failed_ids: Sequence[UUID]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lane:
+    """A lane whose next messages fail, run or wait for a worker. Its name is not masked."""
+
+    name: str
+    messages: Sequence[Messages]
+
+    @property
+    def failing(self) -> list[Messages]:
+        return [each for each in self.messages if each.state in (QueueState.FAILING, QueueState.UNREACHABLE)]
+
+    @property
+    def is_running(self) -> bool:
+        return any(each.due_at is None for each in self.messages)
+
+    @property
+    def due_at(self) -> datetime | None:
+        """When the next attempt is due, or None if one is running."""
+        if self.is_running:
+            return None
+        return min(each.due_at for each in self.messages if each.due_at)
+
+    def is_overdue(self, now: datetime) -> bool:
+        """Return True if work waits, and nothing has tried it lately. A recent failure has a recent retry time."""
+        due_times = [each.last_due_at for each in self.failing or self.messages]
+        return not self.is_running and max(due_times) <= now - LASTING
+
+
+def find_lanes(source: str, now: datetime, *, watch_limit: int = WATCH_LIMIT) -> dict[LaneKey, Lane]:
+    """Return the lanes of a queue that have work, except those that only succeed.
+
+    Notifications and the recoveries of other sources are left out.
+    """
+    moving = _select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
+    failing = _select_counts(source, now, now).filter(failed_attempts__gt=0)
+    skipped = list(moving.exclude(task__in=failing.values("task")).values_list("task", flat=True))
+    until = now + timedelta(seconds=conf().backoff_max_seconds)
+    sql = f"""
+        SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s, %s, %s) l
+    """  # noqa: S608 - a constant
+    by_name = defaultdict(list)
+    for row in fetch_all(sql, [_list_queues(source), skipped, now, until, SCAN_LIMIT, now - WATCH_AFTER, watch_limit]):
+        if source != OUTBOX or not row.lane.startswith((ALERT_PREFIX, CONNECTOR_PREFIX)):
+            by_name[row.lane].append(Messages(**row._asdict()))
+    lanes = {name: Lane(name=name, messages=messages) for name, messages in by_name.items()}
+    return {(source, name): lane for name, lane in _exclude_unhandled(source, lanes, now).items()}
+
+
+def _list_queues(source: str) -> list[str]:
+    if source != PERSPECTIVES:
+        return [source]
+    stopped = Perspective.objects.exclude(stage=Stage.RUNNING).values("key")
+    subscribed = PerspectiveSubscription.objects.exclude(perspective_name__in=stopped)
+    return [Queue(source, name).name for name in subscribed.values_list("perspective_name", flat=True).distinct()]
+
+
+def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> dict[str, Lane]:
+    """Leave out the lanes that are within their time for a handler to appear. After it, a worker makes letters."""
+    cutoff = now - timedelta(seconds=conf().unhandled_grace_seconds) - LASTING
+    waiting = {name for name, lane in lanes.items() if not lane.failing and (lane.due_at or now) > cutoff}
+    if source == INBOX and waiting:
+        unhandled = waiting - heartbeat.get_handled_types() - set(registry.types())
+    elif source == PERSPECTIVES:
+        unhandled = {name for name in waiting if not (registry.projection(name) or heartbeat.get_handled_types(name))}
+    else:
+        unhandled = set()
+    return {name: lane for name, lane in lanes.items() if name not in unhandled}
+
+
+def _select_counts(source: str, since: datetime, now: datetime) -> QuerySet[TaskCount]:
+    """Return the counts that can include outcomes since a time. A batch belongs to the hour in which it began."""
+    current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    count = min(now - since, RETENTION) // timedelta(hours=1) + 2
+    # A list, so that the index finds each row of a lane directly.
+    return TaskCount.objects.filter(source=source, hour__in=[current - timedelta(hours=age) for age in range(count)])
+
+
+def read_lane_facts(
+    keys: Collection[LaneKey], queued_lanes: Mapping[LaneKey, Lane], now: datetime
+) -> dict[LaneKey, LaneFacts]:
+    """Return the facts of lanes of any source. `queued_lanes` has the results of `find_lanes`."""
+    names_by_source = defaultdict(set)
+    for source, name in keys:
+        names_by_source[source].add(name)
+    facts = {}
+    for source, names in names_by_source.items():
+        counts = _select_counts(source, now - RETENTION, now).filter(task__in=[get_task_name(name) for name in names])
+        last_successes = dict(counts.values_list("task").annotate(Max("last_success_at")))
+        paused = pauses.get_for_lanes(source, names, now) if source in SOURCES else {}
+        for name in names:
+            lane_facts = LaneFacts(
+                reports_successes=source in SOURCES or get_task_name(name) in last_successes,
+                last_success_at=last_successes.get(get_task_name(name)),
+                is_paused=name in paused,
+            )
+            if lane := queued_lanes.get((source, name)):
+                lane_facts = replace(
+                    lane_facts,
+                    last_retry_at=max((each.last_due_at for each in lane.failing), default=None),
+                    has_due_work=lane.is_overdue(now) or not lane.failing,
+                    is_overdue=lane.is_overdue(now) and not lane_facts.has_succeeded_since(now - LASTING),
+                )
+            facts[source, name] = lane_facts
+    return facts

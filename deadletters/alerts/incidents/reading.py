@@ -1,0 +1,161 @@
+"""Read what has become of the messages of an incident, whichever errors they have now."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from deadletters.alerts.incidents.errors import (
+    Categorizer,
+    QueuedError,
+    categorize_unreachable,
+    get_letter_facts,
+    load_queued_errors,
+)
+from deadletters.alerts.incidents.facts import Cohort, IncidentFacts, LaneFacts, Outcome, State
+from deadletters.alerts.incidents.rules import LASTING, MANY
+from deadletters.lifecycle.policies.decisions import LetterDecision, decide
+from deadletters.models import Decision, Incident, RecoveryStatus
+from deadletters.models.alerts import IncidentCategory
+from queues.core.sources import INBOX, SOURCES
+from queues.db import Row, fetch_all
+
+BATCH_SIZE = 5_000
+GRACE_PERIOD = timedelta(minutes=4)
+"""For this long, a letter is `State.WAITING` after one of two events.
+
+An operator who has released it is probably about to recover it. After an unconfirmed recovery, it may come back.
+"""
+
+_GROUPS_SQL = """
+SELECT f.fingerprint, g.group_id,
+       deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[%(source)s], %(now)s) AS is_muted,
+       g.held_at IS NOT NULL AND (%(source)s = ANY (g.held_sources)) IS NOT FALSE AS is_held
+  FROM deadletters_group_fingerprints f JOIN deadletters_failure_groups g USING (group_id)
+ WHERE f.fingerprint = ANY (%(fingerprints)s)
+"""
+_OUTCOMES = {
+    RecoveryStatus.RECOVERED: Outcome.RECOVERED,
+    RecoveryStatus.REDELIVERED: Outcome.UNCONFIRMED,
+    RecoveryStatus.PERMANENTLY_FAILED: Outcome.GIVEN_UP,
+    None: Outcome.DELETED,
+}
+_DUE_NOW = (Decision.SCHEDULED, Decision.IN_RUN, Decision.QUEUED, Decision.SENT, Decision.RETRYING)
+
+
+def read_incident(incident: Incident, lane: LaneFacts, categorizer: Categorizer, now: datetime) -> IncidentFacts:
+    """Read all messages of an incident, in batches, so that no statement takes long."""
+    # Other sources have only letters, which the function of any queue can read.
+    table = incident.source if incident.source in SOURCES else INBOX
+    sql = f"SELECT * FROM deadletters_read_incident_{table}(%s, %s, %s, %s, %s, %s, %s, %s)"  # noqa: S608 - a constant
+    cohorts: list[Cohort] = []
+    finished_row_ids: list[int] = []
+    after = 0
+    while rows := fetch_all(sql, [incident.rule_id, incident.pk, after, BATCH_SIZE, now, LASTING, MANY, GRACE_PERIOD]):
+        cohorts += _build_cohorts(incident, rows, categorizer, now)
+        for row in rows:
+            finished_row_ids += row.finished_row_ids
+        if sum(row.size for row in rows) < BATCH_SIZE:
+            break
+        after = max(row.last_row_id for row in rows)
+    return IncidentFacts(incident=incident, lane=lane, cohorts=cohorts, finished_row_ids=finished_row_ids)
+
+
+def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categorizer, now: datetime) -> list[Cohort]:
+    unfinished = [row for row in rows if row.state != State.FINISHED]
+    decisions = decide(list({pk for row in unfinished if row.is_letter for pk in row.sample_ids}), now=now)
+    errors = load_queued_errors(incident.source, [row.sample_ids[0] for row in unfinished if not row.is_letter])
+    fingerprints = [_get_fingerprint(incident, row, errors.get(row.sample_ids[0])) for row in rows]
+    groups = _load_groups(set(fingerprints), incident.source, now)
+
+    cohorts = []
+    for row, fingerprint in zip(rows, fingerprints, strict=True):
+        group = groups.get(fingerprint)
+        cohort = Cohort(
+            state=State(row.state),
+            category=IncidentCategory(incident.category),
+            size=row.size,
+            failure_times=row.failure_times,
+            failing_since=row.failing_since,
+            is_letter=row.is_letter,
+            is_muted=group is not None and group.is_muted,
+            blocked_messages=row.blocked_messages,
+            blocks_perspective=row.blocks_perspective,
+            sample_id=row.sample_ids[0],
+            group_id=group.group_id if group else None,
+            retry_at=row.retry_at,
+            delay_cap=row.delay_cap,
+            message_type=row.message_type or "",
+            builds=row.builds,
+        )
+        if cohort.state is State.FINISHED:
+            cohort = replace(cohort, outcome=_get_outcome(row))
+        elif row.is_letter:
+            sample_decisions = [decisions[pk] for pk in row.sample_ids if pk in decisions]
+            cohort = _apply_decisions(_categorize_letters(cohort, row, incident, categorizer), sample_decisions, now)
+        elif group and group.is_held:
+            cohort = replace(cohort, state=State.HELD)
+        else:
+            cohort = _categorize_queued(cohort, row, errors.get(row.sample_ids[0]), incident, categorizer)
+        cohorts.append(cohort)
+    return cohorts
+
+
+def _get_fingerprint(incident: Incident, row: Row, error: QueuedError | None) -> str:
+    """Return the fingerprint of a cohort's current error, or the incident's if its messages no longer exist."""
+    if error:
+        return error.fingerprint.value
+    return str(row.fingerprint or incident.fingerprint)
+
+
+def _load_groups(fingerprints: Collection[str], source: str, now: datetime) -> dict[str, Row]:
+    rows = fetch_all(_GROUPS_SQL, {"fingerprints": list(fingerprints), "source": source, "now": now})
+    return {row.fingerprint: row for row in rows}
+
+
+def _get_outcome(row: Row) -> Outcome | None:
+    if not row.is_letter:
+        return None
+    return Outcome.DUPLICATE if row.is_duplicate else _OUTCOMES[row.recovery_status]
+
+
+def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorizer: Categorizer) -> Cohort:
+    facts = get_letter_facts(row)
+    category, state = categorizer.get_category(facts), cohort.state
+    if state is State.FAILING and category is IncidentCategory.TERMINAL and incident.category != category:
+        state = State.WAITING  # The letters move to another incident as soon as they have a group.
+    return replace(cohort, state=state, category=category, is_retried=categorizer.has_automatic_policy(facts))
+
+
+def _categorize_queued(
+    cohort: Cohort, row: Row, error: QueuedError | None, incident: Incident, categorizer: Categorizer
+) -> Cohort:
+    if error is None:
+        return replace(cohort, state=State.WAITING) if cohort.is_open else cohort  # The sample has just left its queue.
+    category = categorize_unreachable(incident.lane) if row.is_unreachable else categorizer.get_category(error.facts)
+    return replace(
+        cohort,
+        category=category,
+        is_retried=True,
+        needs_attention=category is IncidentCategory.ERROR,
+        message_type=error.facts.message_type,
+    )
+
+
+def _apply_decisions(cohort: Cohort, decisions: Sequence[LetterDecision], now: datetime) -> Cohort:
+    """Complete a cohort of unfinished letters with the decisions for its newest and its oldest letter."""
+    if not decisions:
+        return cohort
+    state = cohort.state
+    if all(each.decision is Decision.HELD for each in decisions):
+        state = State.HELD  # A group's hold counts before it has been copied to the letters.
+    elif state is State.FAILING and all(_is_in_run_paused_by_operator(each) for each in decisions):
+        state = State.WAITING
+    decision = next((each for each in decisions if each.needs_person), decisions[-1])
+    retry_at = decision.waits_until
+    if retry_at is None and decision.decision in _DUE_NOW:
+        retry_at = now
+    return replace(cohort, state=state, decision=decision, needs_attention=decision.needs_person, retry_at=retry_at)
+
+
+def _is_in_run_paused_by_operator(decision: LetterDecision) -> bool:
+    return decision.decision is Decision.RUN_PAUSED and not decision.needs_person

@@ -1,0 +1,91 @@
+-- Read the current state of an incident's messages, for alerts/incidents/reading.py. These functions take no locks.
+--
+-- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+
+-- Counts the due messages that follow p_position in a stream, up to p_limit.
+CREATE FUNCTION deadletters_count_blocked_{{work}}(
+    p_queue text, p_stream_id uuid, p_position bigint, p_now timestamptz, p_limit integer
+) RETURNS bigint LANGUAGE plpgsql STABLE STRICT{{by_key}} SET enable_bitmapscan = off AS $$
+BEGIN
+    RETURN (SELECT count(*) FILTER (WHERE later.scheduled_for <= p_now)
+              FROM (SELECT w.scheduled_for FROM {{work}} w
+                     WHERE w.stream_id = p_stream_id AND w.position > p_position AND w.processed_at IS NULL{{in_queue}}
+                     ORDER BY w.position LIMIT p_limit) later);
+END $$;
+
+-- Sums up the p_limit messages of an incident that follow the row p_after. Each result is a Cohort (facts.py).
+--
+-- One statement reads both the queue and the letters, so a message that is just being dead-lettered is seen exactly once.
+-- A message that is in neither table has succeeded, or its letter has been deleted.
+--
+-- p_lasting, p_many: LASTING and MANY of rules.py. p_grace: GRACE_PERIOD of reading.py.
+-- sample_ids: the newest and the oldest letter or queued message.
+CREATE FUNCTION deadletters_read_incident_{{work}}(
+    p_rule bigint, p_incident uuid, p_after bigint, p_limit integer, p_now timestamptz,
+    p_lasting interval, p_many integer, p_grace interval
+) RETURNS TABLE (
+    state text, is_letter boolean, is_unreachable boolean, recovery_status integer, is_duplicate boolean, fingerprint text,
+    source_table text, message_type text, cause text, failure_reason integer, source_reason text, error_class text, error_code text,
+    size bigint, failure_times timestamptz[], failing_since timestamptz, retry_at timestamptz, delay_cap integer,
+    blocked_messages bigint, blocks_perspective boolean, builds text[], sample_ids uuid[], finished_row_ids bigint[],
+    last_row_id bigint
+) LANGUAGE plpgsql STABLE{{by_key}} SET enable_bitmapscan = off AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    SELECT coalesce(queued.state, letter.state, 'finished'), coalesce(n.dead_letter_id, letter.id) IS NOT NULL,
+           queued.is_unreachable IS TRUE, letter.recovery_status, letter.is_duplicate, letter.fingerprint,
+           letter.source_table, letter.message_type, letter.cause, coalesce(queued.failure_reason, letter.failure_reason),
+           letter.source_reason, coalesce(queued.error_class, letter.error_class), letter.error_code,
+           count(*),
+           (array_agg(began.at ORDER BY began.at DESC))[:5 * p_many],
+           min(greatest(began.at, letter.decided_at)),
+           min(queued.retry_at),
+           max(letter.delay_cap),
+           coalesce(max(coalesce(queued.blocked_messages, block.blocked_messages)), 0),
+           bool_or(coalesce(queued.stream_id, block.stream_id) = {{all_streams}}) IS TRUE,
+           array_remove(array_agg(DISTINCT letter.generation), NULL),
+           ARRAY[(array_agg(coalesce(letter.id, n.message_id) ORDER BY n.id DESC))[1],
+                 (array_agg(coalesce(letter.id, n.message_id) ORDER BY n.id))[1]],
+           coalesce(array_agg(n.id) FILTER (WHERE coalesce(queued.state, letter.state, 'finished') = 'finished'), '{}'),
+           max(n.id)
+      FROM (SELECT * FROM deadletters_incident_messages n
+             WHERE n.rule_id = p_rule AND n.incident_id = p_incident AND n.id > p_after
+             ORDER BY n.rule_id, n.incident_id, n.id LIMIT p_limit) n
+      LEFT JOIN LATERAL (
+           SELECT CASE WHEN w.scheduled_for >= {{stopped_until}} THEN 'held'
+                       WHEN c.failures > 0 THEN 'failing'
+                       WHEN w.failing_since IS NULL THEN 'waiting'
+                       WHEN w.attempts - w.delays - w.releases > 1 AND w.scheduled_for >= w.failing_since + p_lasting THEN 'failing'
+                       ELSE 'awaiting_retry' END AS state,
+                  c.failures > 0 AS is_unreachable, w.failing_since, w.failure_reason, w.stream_id,
+                  split_part(substr(w.error, 1, 200), ':', 1) AS error_class,
+                  greatest(w.scheduled_for, c.retry_at) AS retry_at,
+                  deadletters_count_blocked_{{work}}({{queue}}, w.stream_id, w.position, p_now, p_many) AS blocked_messages
+             FROM (SELECT * FROM {{work}} w WHERE n.dead_letter_id IS NULL AND w.{{id}} = n.message_id LIMIT 1) w
+             LEFT JOIN queues_circuits c ON '{{work}}' = 'wh_outbox' AND c.name = {{lane}}
+            WHERE w.processed_at IS NULL AND w.dead_letter_id IS NULL  -- The letter of a recovery has its state.
+            LIMIT 1) queued ON true
+      LEFT JOIN LATERAL (
+           SELECT CASE WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} AND l.redelivered_at > p_now - p_grace THEN 'waiting'
+                       WHEN l.recovery_status NOT IN (
+                            {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}) THEN 'finished'
+                       WHEN l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
+                       WHEN l.decided_at > p_now - p_grace THEN 'waiting'
+                       ELSE 'failing' END AS state,
+                  l.dead_letter_id AS id, l.recovery_status, l.duplicate_of IS NOT NULL AS is_duplicate,
+                  l.error_fingerprint::text AS fingerprint, l.source_table, l.message_type, l.cause, l.failure_reason,
+                  l.source_reason, l.error_class, l.error_code, l.generation, l.decided_at, l.hold_reason, l.stream_id,
+                  l.next_recovery_at IS NOT NULL AS is_scheduled,
+                  CASE WHEN l.cause = 'delay_cap' THEN l.delays_when_dlq END AS delay_cap
+             FROM wh_dead_letters l
+            WHERE queued.state IS NULL AND l.dead_letter_id = coalesce(n.dead_letter_id, (
+                  SELECT d.dead_letter_id FROM wh_dead_letters d WHERE d.source_id = n.message_id AND d.source_table || '' = '{{work}}'))
+            LIMIT 1) letter ON true
+      LEFT JOIN LATERAL (
+           SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_many) AS blocked_messages
+             FROM queues_stream_blocks b WHERE letter.stream_id IS NOT NULL AND b.dead_letter_id = letter.id LIMIT 1) block ON true
+     CROSS JOIN LATERAL (SELECT coalesce(queued.failing_since, n.first_failed_at)) AS began(at)
+     GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13,
+              letter.hold_reason, letter.is_scheduled, letter.decided_at IS NULL;  -- These change a letter's decision.
+END $$;

@@ -1,0 +1,94 @@
+"""The upgrade to emergencies announces nothing again, and the open pages still resolve."""
+
+from datetime import timedelta
+
+import pytest
+
+from deadletters.alerts.findings import Finding, build_notification
+from deadletters.lifecycle.rules import Event
+from deadletters.lifecycle.transitions import apply_event
+from deadletters.models import AlertRule, DeadLetter
+from queues import Terminal, handles, send
+from queues.core.sources import INBOX
+from queues.store.controls import database_now
+from tests.db.alerts.conftest import timeline as timeline
+from tests.db.migrations.old_incidents import create_old_incidents, old_incident_tables
+from tests.support.deploys import BUG, ORDER, Shop
+
+pytestmark = pytest.mark.slow
+
+
+def get_pager_key(key):
+    return build_notification(AlertRule.objects.get(channel="pager"), Finding(key=key, summary="")).key
+
+
+def list_pager_events(timeline):
+    return [(notification.key, notification.is_success) for _minute, notification in timeline.sent["pager"]]
+
+
+def create_paged_stalls(apps):
+    since = database_now() - timedelta(minutes=10)
+    times = dict.fromkeys(["started_at", "first_seen_at", "called_at"], since)
+    for rule in apps.get_model("deadletters", "AlertRule").objects.filter(kind="incident"):
+        rule.stalls.create(source=INBOX, lane=ORDER, is_announced=True, **times)
+
+
+@pytest.mark.essential
+def test_open_pages_resolve_with_their_own_work_and_nothing_is_repeated(timeline, settings):
+    @handles("test.Charge")
+    def charge(_message):
+        raise Terminal("declined")
+
+    shop = Shop(settings, timeline)
+    send("test.Charge", {})
+    shop.deploy("1.1", BUG)
+    shop.order()
+    timeline.run(9, lambda: send(ORDER, 1), step=3)
+    declined = DeadLetter.objects.filter(message_type="test.Charge")
+    with old_incident_tables() as apps:
+        old = create_old_incidents(apps, declined, named_tasks=["test.Charge"], has_ended=True)
+        create_old_incidents(
+            apps, DeadLetter.objects.filter(message_type=ORDER), named_tasks=[ORDER], paged_queue=INBOX
+        )
+        create_paged_stalls(apps)
+    timeline.sent.clear()
+
+    timeline.run(12, lambda: send(ORDER, 2), step=3)
+    assert timeline.sent == {}
+
+    shop.deploy("1.0", minutes=7)
+    assert list_pager_events(timeline) == [(get_pager_key("stall-wh_inbox"), True)]
+
+    timeline.run(1, lambda: send("test.Charge", {}))  # A later letter does not keep the old page open.
+    apply_event([declined.earliest("dead_lettered_at").pk], Event.GIVE_UP)
+    timeline.check()
+    assert list_pager_events(timeline)[1:] == [(get_pager_key(f"incident-{old['pager'].pk}"), True)]
+
+
+def test_page_about_overdue_messages_resolves_when_they_are_drained(timeline):
+    handles(ORDER)(lambda _message: None)
+    send(ORDER, {})
+    timeline.wait(10)
+    with old_incident_tables() as apps:
+        create_paged_stalls(apps)
+
+    timeline.check()
+    assert timeline.sent == {}
+
+    timeline.work()
+    assert list_pager_events(timeline) == [(get_pager_key("stall-wh_inbox"), True)]
+
+
+def test_existing_rule_still_pages_for_one_message_that_it_had_yet_to_announce(timeline, settings):
+    shop = Shop(settings, timeline)
+    shop.deploy("1.1", BUG)
+    shop.order()
+    timeline.check()
+    assert timeline.get_pages() == []
+    with old_incident_tables() as apps:
+        create_old_incidents(apps, DeadLetter.objects.all(), is_announced=False)
+
+    timeline.check()
+
+    assert len(timeline.list_opened_pages()) == 1
+    assert AlertRule.objects.create(channel="pager").emergency_threshold == 2
