@@ -27,6 +27,7 @@ DEFAULT = {
 ON_REQUEST = {
     "idle_recycled": "tests.bench.incidents.idle_recycled",
     "busy_alert_recycled": "tests.bench.incidents.busy_alert_recycled",
+    "alert_check": "tests.bench.alerts.alert_check",
     "appends": "tests.bench.perspectives.appends",
     "bulk_dead_letter": "tests.bench.queued.bulk_dead_letter",
     "catch_up": "tests.bench.perspectives.catch_up",
