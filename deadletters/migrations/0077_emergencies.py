@@ -1,7 +1,7 @@
 """Replace the incidents of groups, and the stalls, with incidents of one error in one lane.
 
 Each open page keeps its key, so that it still resolves. An incident keeps the severity that has been announced, so that
-nothing is announced again. The severities are 0 (none), 1 (retrying) and 3 (emergency).
+nothing is announced again. The severities are 0 (none), 1 (retrying), 2 (needs attention) and 3 (emergency).
 """
 
 import json
@@ -55,7 +55,17 @@ WITH parts AS MATERIALIZED (
                 ELSE 'error' END AS category,
            gen_random_uuid() AS id, array_agg(n.id) AS row_ids,
            array_agg(DISTINCT left(l.message_type, 5000)) AS tasks,
-           bool_or(l.recovery_status IN (0, 1, 2) AND l.operator_disposition <> 2) AS has_open_letters
+           bool_or(l.recovery_status IN (0, 1, 2) AND l.operator_disposition <> 2) AS has_open_letters,
+           bool_or(l.operator_disposition = 2 AND EXISTS (
+               SELECT FROM queues_stream_blocks b
+                WHERE b.dead_letter_id = l.dead_letter_id
+                  AND EXISTS (SELECT FROM wh_inbox WHERE stream_id = b.stream_id AND processed_at IS NULL
+                              UNION ALL
+                              SELECT FROM wh_outbox WHERE stream_id = b.stream_id AND processed_at IS NULL
+                              UNION ALL
+                              SELECT FROM wh_perspective_events
+                               WHERE stream_id = b.stream_id AND perspective_name = l.perspective_name)
+           )) AS has_held_block
       FROM deadletters_incident_messages n JOIN wh_dead_letters l USING (dead_letter_id)
      WHERE n.incident_id IS NOT NULL
      GROUP BY 1, 2, 3, 4, 5
@@ -67,6 +77,7 @@ WITH parts AS MATERIALIZED (
     SELECT p.id, i.rule_id, p.source, p.lane, p.category, p.fingerprint, '', i.started_at, i.last_failed_at,
            i.is_new_error, i.regressed_at, 0,
            CASE WHEN page.id IS NOT NULL THEN 3
+                WHEN i.is_announced AND p.has_held_block THEN 2
                 WHEN i.is_announced AND (p.has_open_letters OR NOT i.has_ended) THEN 1
                 ELSE 0 END,
            CASE WHEN page.id IS NULL THEN ''
@@ -215,7 +226,7 @@ class Migration(migrations.Migration):
                     "An incident is an emergency once this many messages of one type fail with an unexpected error."
                 ),
                 validators=[django.core.validators.MinValueValidator(1), django.core.validators.MaxValueValidator(100)],
-                verbose_name="failed messages for an emergency",
+                verbose_name="emergency threshold (messages)",
             ),
         ),
         migrations.AlterField(
@@ -229,7 +240,7 @@ class Migration(migrations.Migration):
                     django.core.validators.MinValueValidator(1),
                     django.core.validators.MaxValueValidator(525600),
                 ],
-                verbose_name="minutes of outage for an emergency",
+                verbose_name="outage limit (minutes)",
             ),
         ),
         migrations.AlterField(
@@ -321,6 +332,7 @@ class Migration(migrations.Migration):
             ),
         ),
         add_to_incident("notified_at", models.DateTimeField(null=True)),
+        add_to_incident("has_successes", models.BooleanField(db_default=False, default=False)),
         add_to_incident("outcomes", models.JSONField(default=dict)),
         migrations.AddIndex(
             model_name="incident",

@@ -62,14 +62,14 @@ class AlertRule(models.Model):
         help_text=_("For a spike, the number of letters of one group within the window."),
     )
     emergency_threshold = models.PositiveIntegerField(
-        "failed messages for an emergency",
+        "emergency threshold (messages)",
         default=2,
         db_default=2,
         validators=[MinValueValidator(1), MaxValueValidator(100)],
         help_text=_("An incident is an emergency once this many messages of one type fail with an unexpected error."),
     )
     outage_minutes = models.PositiveIntegerField(
-        "minutes of outage for an emergency",
+        "outage limit (minutes)",
         default=DEFAULT_OUTAGE_MINUTES,
         db_default=DEFAULT_OUTAGE_MINUTES,
         validators=[MinValueValidator(1), MaxValueValidator(525_600)],
@@ -151,7 +151,7 @@ class Incident(models.Model):
         lane: The message type, task, destination or perspective. Not masked.
         fingerprint: The fingerprint of its first failure. Empty if the lane is unreachable or not drained.
         error_title: The name of a queued message's error, which may not have a group.
-        last_failed_at: When its newest message began to fail. See also `has_new_failures`.
+        last_failed_at: When its newest message began to fail. See also `has_own_failures`.
         is_new_error: The rule's source and task had never failed with this error.
         regressed_at: When the rule last noticed a regression of the error, in this or an earlier incident.
         recurrences: The number of announced incidents of the error that came before it without a quiet period.
@@ -159,6 +159,7 @@ class Incident(models.Model):
         page: The open page of an emergency. A rule for chat records pages too, but does not send them.
         notified_at: When chat last heard of the error in this lane, in this or an earlier incident.
         announced_size: The number of its messages at its last notification, or 0 if there has been none.
+        has_successes: One of its messages has succeeded on a retry, or has been recovered.
         outcomes: The number of its finished letters, by `facts.Outcome`.
         due_at: When to read its messages again. None once the incident is finished.
     """
@@ -180,6 +181,7 @@ class Incident(models.Model):
     page = models.ForeignKey(Alert, models.SET_NULL, null=True, db_index=False, related_name="incidents")
     notified_at = models.DateTimeField(null=True)
     announced_size = models.BigIntegerField(default=0)
+    has_successes = models.BooleanField(db_default=False, default=False)
     outcomes = models.JSONField(default=dict)
     due_at = models.DateTimeField(null=True)
 
@@ -193,7 +195,7 @@ class Incident(models.Model):
         ]
 
     @property
-    def has_new_failures(self) -> bool:
+    def has_own_failures(self) -> bool:
         """False if the incident only watches older letters, for example after a recovery of them has failed."""
         return self.last_failed_at is not None
 

@@ -1,7 +1,7 @@
 """Add failing messages and new letters to incidents, and start the incidents that are missing. Callers lock the rule.
 
-A rule has at most one row for each message. The message keeps its incident when it becomes a letter or fails with
-another error, so it cannot open a second page.
+A rule has at most one row for each message. The message keeps its incident when it becomes a letter, so it cannot
+open a second page. `rules.leaves_incident` has the exceptions.
 """
 
 import time
@@ -57,7 +57,7 @@ SELECT n.id, n.dead_letter_id, n.failed_at, n.first_failed_at AS noted_at,
                                          WHEN '{PERSPECTIVES}' THEN l.perspective_name END,
                      l.message_type), {MAX_TYPE_LENGTH}) AS lane,
        CASE WHEN l.origin IS NULL AND known.id IS NULL
-            THEN queues_get_failing_since(l.source_table, l.source_id, l.cycle) END AS first_attempt_failed_at,
+            THEN queues_get_failing_since(l.source_table, l.source_id, l.cycle) END AS logged_failing_since,
        CASE WHEN n.failed_at IS NOT NULL AND g.state = '{GroupState.REGRESSED}'
              AND l.dead_lettered_at >= greatest(coalesce(g.regressed_after, g.state_at), g.upgraded_at)
             THEN g.state_at END AS regressed_at,
@@ -107,11 +107,11 @@ class IncidentKey(NamedTuple):
     lane: str
     category: str
     error: str
-    has_new_failures: bool
+    has_own_failures: bool
 
 
 class Failure(NamedTuple):
-    """A message that needs an incident. `is_new` is False for an older letter; see `Incident.has_new_failures`."""
+    """A message that needs an incident. `is_new` is False for an older letter; see `Incident.has_own_failures`."""
 
     source: str
     lane: str
@@ -137,12 +137,12 @@ class LatestIncidents:
         self.regression_times: dict[str, datetime] = {}
         for each in incidents.order_by(F("last_failed_at").asc(nulls_first=True)):
             error = self._get_error(each.fingerprint)
-            self.latest[IncidentKey(each.source, each.lane, each.category, error, each.has_new_failures)] = each
+            self.latest[IncidentKey(each.source, each.lane, each.category, error, each.has_own_failures)] = each
             if each.regressed_at:
                 self.regression_times[error] = max(
                     each.regressed_at, self.regression_times.get(error, each.regressed_at)
                 )
-        self.known_errors = {key.error for key in self.latest if key.has_new_failures}
+        self.known_errors = {key.error for key in self.latest if key.has_own_failures}
         self.changed: set[Incident] = set()
         self.replaced: set[Incident] = set()
 
@@ -167,22 +167,21 @@ class LatestIncidents:
         if incident.is_finished:
             return False
         if incident.category == IncidentCategory.TERMINAL and incident.emergency:
-            # Once the burst has subsided, the everyday letters of its error must not keep its page open.
-            return incident in self.changed or self._has_terminal_burst(incident)
+            if incident in self.changed:
+                return True  # It has taken another letter of this batch, so the count need not be repeated.
+            return rules.continues_terminal_burst(self._count_recent_burst_letters(incident))
         return rules.continues(
             incident, failure.first_failed_at, self.lanes[failure.source, failure.lane], self.context
         )
 
-    def _has_terminal_burst(self, incident: Incident) -> bool:
-        """Return True if a lane is still at half the rate that pages. The margin keeps the page from flapping."""
+    def _count_recent_burst_letters(self, incident: Incident) -> int:
         bursts = self.rule.incidents.filter(
             source=incident.source, lane=incident.lane, emergency=Emergency.TERMINAL_LETTERS
         )
         recent = self.rule.incident_messages.filter(
-            incident__in=bursts, first_failed_at__gt=self.context.now - rules.WINDOW
+            incident__in=bursts, first_failed_at__gt=self.context.now - rules.CLUSTER_WINDOW
         )
-        minimum = rules.MANY // 2
-        return recent[:minimum].count() == minimum
+        return recent[: rules.EMERGENCY_SIZE].count()
 
     def _start(self, failure: Failure, *, previous: Incident | None) -> Incident:
         incident = Incident(
@@ -261,7 +260,7 @@ def start_not_drained_incident(context: rules.Context, source: str, lane: Lane) 
     """Start the incident of an overdue lane, unless it has one."""
     rule, now = context.rule, context.now
     key = {"source": source, "lane": lane.name, "category": IncidentCategory.NOT_DRAINED, "fingerprint": ""}
-    if rule.created_at > now - rules.LASTING or rule.incidents.filter(**key, due_at__isnull=False).exists():
+    if rule.created_at > now - rules.REPORT_AFTER or rule.incidents.filter(**key, due_at__isnull=False).exists():
         return
     oldest = load_queued_errors(source, [messages.message_id for messages in lane.messages])
     if any(_covers(rule, lane, error) for error in oldest.values()):
@@ -276,13 +275,13 @@ def assign_letters(context: rules.Context, categorizer: Categorizer, *, deadline
     """
     params = {"rule_id": context.rule.pk, "after": 0, "limit": BATCH_SIZE}
     while rows := fetch_all(_NOTED_LETTERS_SQL, params):
-        _assign_batch(context, _discard_needless(context.rule, rows), categorizer)
+        _assign_batch(context, _filter_noted_letters(context.rule, rows), categorizer)
         if len(rows) < BATCH_SIZE or time.monotonic() >= deadline:
             break
         params["after"] = rows[-1].id
 
 
-def _discard_needless(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
+def _filter_noted_letters(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
     """Delete the noted rows that need no incident, and return one row for each letter that can be assigned now."""
     message_types = {row.message_type for row in rows} - {None}  # A deleted letter has none.
     covered_types = {name for name in message_types if matches_type(rule, name)}
@@ -290,8 +289,8 @@ def _discard_needless(rule: AlertRule, rows: Sequence[Row]) -> list[Row]:
     settled_group_ids = set(groups.values_list("pk", flat=True))
     rows_by_letter, needless_ids = {}, []
     for row in rows:
-        is_harmless = row.failed_again_after_deploy or row.is_removed_without_block
-        if row.message_type not in covered_types or row.dead_letter_id in rows_by_letter or is_harmless:
+        is_no_news = row.failed_again_after_deploy or row.is_removed_without_block
+        if row.message_type not in covered_types or row.dead_letter_id in rows_by_letter or is_no_news:
             needless_ids.append(row.id)
         else:
             rows_by_letter[row.dead_letter_id] = row
@@ -308,11 +307,8 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
     updates, moved_letters, regressed_ids = [], Counter[Incident](), set()
     for row in rows:
         category = categorizer.get_category(get_letter_facts(row))
-        is_terminal = category is IncidentCategory.TERMINAL
         known = known_incidents.get(row.known_incident_id)
-        # A message changes its incident only if it becomes `Terminal`, or stops being so. For example, a card that is
-        # declined once the gateway is back must not keep the outage's page open.
-        if known and is_terminal == (known.category == IncidentCategory.TERMINAL):
+        if known and not rules.leaves_incident(known, category):
             incident, first_failed_at = known, None
         else:
             failure = _build_failure(row, category)
@@ -335,8 +331,8 @@ def _assign_batch(context: rules.Context, rows: Sequence[Row], categorizer: Cate
 
 def _build_failure(row: Row, category: IncidentCategory) -> Failure:
     first_failed_at = row.failed_at or row.noted_at
-    if row.first_attempt_failed_at and category is not IncidentCategory.TERMINAL:
-        first_failed_at = min(first_failed_at, row.first_attempt_failed_at)
+    if row.logged_failing_since and category is not IncidentCategory.TERMINAL:
+        first_failed_at = min(first_failed_at, row.logged_failing_since)
     is_new = row.failed_at is not None or row.known_id is not None
     return Failure(row.source_table, row.lane, category, row.fingerprint, first_failed_at, is_new)
 

@@ -18,7 +18,8 @@ class Event(StrEnum):
     STARTED = "started"
     ESCALATED = "escalated"
     GREW = "grew"
-    REGRESSED = "continued"
+    REGRESSED = "regressed"
+    BLOCKED_STREAM = "blocked a stream"
     ENDED = "ended"
     STARTED_AND_ENDED = "started and ended"
 
@@ -34,21 +35,29 @@ def find_event(facts: IncidentFacts, verdict: Verdict, context: Context) -> Even
     incident = facts.incident
     if not is_in_scope(incident, context.rule):
         return None
+    is_held_with_block = any(cohort.blocks_while_held for cohort in facts.cohorts)
+    if is_held_with_block and not verdict.emergency and verdict.severity != incident.severity:
+        return Event.BLOCKED_STREAM
     if incident.category == IncidentCategory.TERMINAL and not (incident.emergency or verdict.emergency):
         return Event.STARTED if _is_daily_notification_due(facts) else None
+    if verdict.severity == incident.severity:
+        return _find_event_at_same_severity(facts)
+    return _find_event_at_new_severity(facts, verdict)
 
-    if verdict.severity > incident.severity:
-        return Event.ESCALATED if incident.severity else Event.STARTED
-    if verdict.severity < incident.severity:
-        is_muted = bool(facts.cohorts) and all(cohort.is_muted for cohort in facts.cohorts)
-        return None if is_muted else Event.ENDED
-    return _find_event_at_same_severity(facts)
+
+def _find_event_at_new_severity(facts: IncidentFacts, verdict: Verdict) -> Event | None:
+    if verdict.severity > facts.incident.severity:
+        return Event.ESCALATED if facts.incident.severity else Event.STARTED
+    if facts.open_cohorts:
+        return None  # Another error has turned out to be the emergency, and this incident goes on.
+    is_muted = bool(facts.cohorts) and all(cohort.is_muted for cohort in facts.cohorts)
+    return None if is_muted else Event.ENDED
 
 
 def _find_event_at_same_severity(facts: IncidentFacts) -> Event | None:
     incident = facts.incident
     if incident.severity == Severity.NONE:
-        if facts.open_cohorts or not facts.has_unmuted_letters or not incident.has_new_failures:
+        if facts.open_cohorts or not facts.has_unmuted_letters or not incident.has_own_failures:
             return None
         if not facts.unfinished_cohorts:  # The letters were held until now, or have come and gone between two checks.
             return Event.ENDED if incident.is_announced else Event.STARTED_AND_ENDED

@@ -18,7 +18,7 @@ from deadletters.alerts.incidents import assignment, rules, texts
 from deadletters.alerts.incidents.changes import Change, Event, find_event
 from deadletters.alerts.incidents.errors import Categorizer
 from deadletters.alerts.incidents.facts import IncidentFacts
-from deadletters.alerts.incidents.lanes import WATCH_LIMIT, Lane, LaneKey, find_lanes, read_lane_facts
+from deadletters.alerts.incidents.lanes import Lane, LaneKey, find_lanes, read_lane_facts
 from deadletters.alerts.incidents.reading import BATCH_SIZE, read_incident
 from deadletters.alerts.incidents.rules import Context, Verdict
 from deadletters.base.timeouts import is_timeout
@@ -45,9 +45,9 @@ QUIET_TURNS = 8
 BACKLOG_INCIDENTS = 50
 """With this many due incidents, a check may not reach them all."""
 LARGE_INCIDENT = 10_000
-LARGE_PAUSE = timedelta(seconds=10)
-"""The time between two reads of an incident, for each LARGE_INCIDENT unfinished messages, up to MAX_PAUSE."""
-MAX_PAUSE = timedelta(minutes=4)
+READ_INTERVAL = timedelta(seconds=10)
+"""The time between two reads of an incident, for each LARGE_INCIDENT unfinished messages, up to MAX_READ_INTERVAL."""
+MAX_READ_INTERVAL = timedelta(minutes=4)
 
 _INCIDENT_SQL = """
 SELECT incident_id FROM deadletters_incident_messages
@@ -162,7 +162,7 @@ def _read_queues(context: Context) -> tuple[dict[LaneKey, Lane], set[str]]:
     unread_sources = {source for source in SOURCES if rule.source in ("", source)}
     for source in sorted(unread_sources):
         with _skip_on_timeout("queue_check_timed_out", rule_id=rule.pk, source=source):
-            lanes |= find_lanes(source, context.now, watch_limit=max(WATCH_LIMIT, rule.emergency_threshold))
+            lanes |= find_lanes(source, context.now)
             unread_sources.remove(source)
     return lanes, unread_sources
 
@@ -187,7 +187,7 @@ def _list_due_incidents(context: Context) -> list[Incident]:
     """
     rule = context.rule
     due = rule.incidents.filter(due_at__lte=context.now).order_by("due_at", "started_at")
-    is_recent = Q(last_failed_at__gt=context.now - rules.WINDOW)
+    is_recent = Q(last_failed_at__gt=context.now - rules.CLUSTER_WINDOW)
     recent = list(due.filter(is_recent)[:MAX_FINDINGS])
     all_quiet = due.exclude(is_recent)
     quiet = list(all_quiet[:MIN_QUIET_INCIDENTS])
@@ -215,11 +215,13 @@ def _save(facts: IncidentFacts, verdict: Verdict, event: Event | None, context: 
         values.update(notified_at=context.now, announced_size=max(facts.size, 1))
     if facts.finished_row_ids:
         values.update(outcomes=facts.outcomes)
+    if any(cohort.has_succeeded for cohort in facts.cohorts):
+        values.update(has_successes=True)
     unfinished = sum(cohort.size for cohort in facts.unfinished_cohorts)
     if not unfinished and verdict.severity is Severity.NONE:
         values.update(due_at=None)
     elif unfinished >= LARGE_INCIDENT:
-        values.update(due_at=context.now + min(unfinished // LARGE_INCIDENT * LARGE_PAUSE, MAX_PAUSE))
+        values.update(due_at=context.now + min(unfinished // LARGE_INCIDENT * READ_INTERVAL, MAX_READ_INTERVAL))
     if values:
         Incident.objects.filter(pk=incident.pk).update(**values)
 
@@ -233,7 +235,7 @@ def _forget_old_terminal_letters(incident: Incident, context: Context) -> None:
     """Stop watching the `Terminal` letters that can no longer cause an emergency. The overview still lists them."""
     blocks_stream = Exists(StreamBlock.objects.filter(pk=OuterRef("dead_letter_id")))
     old = context.rule.incident_messages.filter(
-        ~blocks_stream, incident=incident, first_failed_at__lt=context.now - rules.WINDOW
+        ~blocks_stream, incident=incident, first_failed_at__lt=context.now - rules.CLUSTER_WINDOW
     )
     IncidentMessage.objects.filter(pk__in=old.values("pk")[:BATCH_SIZE]).delete()
 
@@ -248,7 +250,7 @@ def _assign_pages(emergencies: Sequence[Change], context: Context) -> dict[Alert
     new_page = None
     by_page = defaultdict(list)
     for change in emergencies:
-        page = rules.choose_page(change.facts.incident, change.verdict, paged, context, workers_seen_at=workers_seen_at)
+        page = rules.choose_page(change.facts, change.verdict, paged, context, workers_seen_at=workers_seen_at)
         if page is None:
             new_page = new_page or rule.alerts.create(key=f"page-{uuid4()}", last_seen_at=context.now)
             page = new_page

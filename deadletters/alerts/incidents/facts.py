@@ -44,8 +44,8 @@ class Cohort:
         category: The category of their current error, which can differ from the incident's.
         failure_times: When each message began to fail. A large cohort has only the latest times.
         failing_since: The earliest such time. Releasing a letter starts its time again.
-        is_retried: The messages are queued, or their policy recovers them, even if it has reached its limit.
-        blocked_messages: The longest queue behind one of the messages in its stream, counted up to `rules.MANY`.
+        has_automatic_retries: The messages are queued, or their policy recovers them, even if it has reached its limit.
+        blocked_messages: The longest queue behind one of the messages in its stream, up to `rules.EMERGENCY_SIZE`.
         blocks_perspective: One of the messages blocks every event of a sequential perspective.
         sample_id: The ID of the newest letter or queued message.
         decision: Why an unfinished letter waits. A letter that needs attention is preferred.
@@ -60,7 +60,7 @@ class Cohort:
     failing_since: datetime
     is_letter: bool = True
     is_muted: bool = False
-    is_retried: bool = False
+    has_automatic_retries: bool = False
     needs_attention: bool = False
     blocked_messages: int = 0
     blocks_perspective: bool = False
@@ -80,6 +80,14 @@ class Cohort:
         """True if the messages are unfinished, and no operator has held or muted them."""
         return self.state not in (State.FINISHED, State.HELD) and not self.is_muted
 
+    @property
+    def blocks_while_held(self) -> bool:
+        return self.state is State.HELD and self.blocked_messages > 0 and not self.is_muted
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.outcome is Outcome.RECOVERED or (self.state is State.FINISHED and not self.is_letter)
+
 
 @dataclass(frozen=True, kw_only=True)
 class LaneFacts:
@@ -87,13 +95,15 @@ class LaneFacts:
 
     Attributes:
         reports_successes: False for a source such as a dead-letter queue, of which only the failures are known.
+        last_deploy_at: When the newest build of the lane's source first appeared.
         last_retry_at: The latest time for which a failed message has been scheduled.
-        has_due_work: Messages are running, or waiting for a worker.
-        is_overdue: Messages have been due for `rules.LASTING`, and no worker has attempted any.
+        has_due_work: Messages are running or waiting for a worker, and none has recently failed.
+        is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any.
     """
 
     reports_successes: bool = False
     last_success_at: datetime | None = None
+    last_deploy_at: datetime | None = None
     last_retry_at: datetime | None = None
     is_paused: bool = False
     has_due_work: bool = False
@@ -127,6 +137,10 @@ class IncidentFacts:
     @property
     def open_cohorts(self) -> list[Cohort]:
         return [cohort for cohort in self.cohorts if cohort.is_open]
+
+    @property
+    def open_size(self) -> int:
+        return sum(cohort.size for cohort in self.open_cohorts)
 
     @property
     def has_unmuted_letters(self) -> bool:

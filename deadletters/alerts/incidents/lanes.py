@@ -10,9 +10,9 @@ from uuid import UUID
 from django.db.models import Max, QuerySet
 
 from deadletters.alerts.incidents.facts import LaneFacts
-from deadletters.alerts.incidents.rules import LASTING
+from deadletters.alerts.incidents.rules import REPORT_AFTER
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
-from deadletters.models import TaskCount
+from deadletters.models import Generation, TaskCount
 from deadletters.triage.queues.queries import pauses
 from queues.conf import conf
 from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
@@ -29,10 +29,11 @@ SCAN_LIMIT = 1_000
 """The most lanes of a queue, and the most messages at either end of each, that a check reads."""
 WATCH_AFTER = timedelta(minutes=1)
 """A message joins an incident once it has been failing for this long. Most failed messages succeed sooner."""
-WATCH_LIMIT = 20
+WATCH_LIMIT = 50
 """For each class of error, a check adds this many of a lane's oldest and newest messages to incidents.
 
 The others are added when those have finished, or when they become letters. The limit keeps a backlog cheap to check.
+Both ends together are enough for the largest `AlertRule.emergency_threshold`.
 """
 
 LaneKey = tuple[str, str]
@@ -84,10 +85,10 @@ class Lane:
     def is_overdue(self, now: datetime) -> bool:
         """Return True if work waits, and nothing has tried it lately. A recent failure has a recent retry time."""
         due_times = [each.last_due_at for each in self.failing or self.messages]
-        return not self.is_running and max(due_times) <= now - LASTING
+        return not self.is_running and max(due_times) <= now - REPORT_AFTER
 
 
-def find_lanes(source: str, now: datetime, *, watch_limit: int = WATCH_LIMIT) -> dict[LaneKey, Lane]:
+def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
     """Return the lanes of a queue that have work, except those that only succeed.
 
     Notifications and the recoveries of other sources are left out.
@@ -100,7 +101,7 @@ def find_lanes(source: str, now: datetime, *, watch_limit: int = WATCH_LIMIT) ->
         SELECT l.* FROM unnest(%s::text[]) AS q(name), queues_inspect_lanes_{source}(q.name, %s, %s, %s, %s, %s, %s) l
     """  # noqa: S608 - a constant
     by_name = defaultdict(list)
-    for row in fetch_all(sql, [_list_queues(source), skipped, now, until, SCAN_LIMIT, now - WATCH_AFTER, watch_limit]):
+    for row in fetch_all(sql, [_list_queues(source), skipped, now, until, SCAN_LIMIT, now - WATCH_AFTER, WATCH_LIMIT]):
         if source != OUTBOX or not row.lane.startswith((ALERT_PREFIX, CONNECTOR_PREFIX)):
             by_name[row.lane].append(Messages(**row._asdict()))
     lanes = {name: Lane(name=name, messages=messages) for name, messages in by_name.items()}
@@ -117,7 +118,7 @@ def _list_queues(source: str) -> list[str]:
 
 def _exclude_unhandled(source: str, lanes: dict[str, Lane], now: datetime) -> dict[str, Lane]:
     """Leave out the lanes that are within their time for a handler to appear. After it, a worker makes letters."""
-    cutoff = now - timedelta(seconds=conf().unhandled_grace_seconds) - LASTING
+    cutoff = now - timedelta(seconds=conf().unhandled_grace_seconds) - REPORT_AFTER
     waiting = {name for name, lane in lanes.items() if not lane.failing and (lane.due_at or now) > cutoff}
     if source == INBOX and waiting:
         unhandled = waiting - heartbeat.get_handled_types() - set(registry.types())
@@ -148,10 +149,13 @@ def read_lane_facts(
         counts = _select_counts(source, now - RETENTION, now).filter(task__in=[get_task_name(name) for name in names])
         last_successes = dict(counts.values_list("task").annotate(Max("last_success_at")))
         paused = pauses.get_for_lanes(source, names, now) if source in SOURCES else {}
+        builds = Generation.objects.filter(source="" if source in SOURCES else source)
+        last_deploy_at = builds.aggregate(at=Max("first_seen_at"))["at"]
         for name in names:
             lane_facts = LaneFacts(
                 reports_successes=source in SOURCES or get_task_name(name) in last_successes,
                 last_success_at=last_successes.get(get_task_name(name)),
+                last_deploy_at=last_deploy_at,
                 is_paused=name in paused,
             )
             if lane := queued_lanes.get((source, name)):
@@ -159,7 +163,7 @@ def read_lane_facts(
                     lane_facts,
                     last_retry_at=max((each.last_due_at for each in lane.failing), default=None),
                     has_due_work=lane.is_overdue(now) or not lane.failing,
-                    is_overdue=lane.is_overdue(now) and not lane_facts.has_succeeded_since(now - LASTING),
+                    is_overdue=lane.is_overdue(now) and not lane_facts.has_succeeded_since(now - REPORT_AFTER),
                 )
             facts[source, name] = lane_facts
     return facts

@@ -12,9 +12,9 @@ from deadletters.alerts.incidents.errors import (
     load_queued_errors,
 )
 from deadletters.alerts.incidents.facts import Cohort, IncidentFacts, LaneFacts, Outcome, State
-from deadletters.alerts.incidents.rules import LASTING, MANY
+from deadletters.alerts.incidents.rules import EMERGENCY_SIZE, REPORT_AFTER, leaves_incident
 from deadletters.lifecycle.policies.decisions import LetterDecision, decide
-from deadletters.models import Decision, Incident, RecoveryStatus
+from deadletters.models import Decision, Incident, IncidentMessage, RecoveryStatus
 from deadletters.models.alerts import IncidentCategory
 from queues.core.sources import INBOX, SOURCES
 from queues.db import Row, fetch_all
@@ -50,7 +50,9 @@ def read_incident(incident: Incident, lane: LaneFacts, categorizer: Categorizer,
     cohorts: list[Cohort] = []
     finished_row_ids: list[int] = []
     after = 0
-    while rows := fetch_all(sql, [incident.rule_id, incident.pk, after, BATCH_SIZE, now, LASTING, MANY, GRACE_PERIOD]):
+    while rows := fetch_all(
+        sql, [incident.rule_id, incident.pk, after, BATCH_SIZE, now, REPORT_AFTER, EMERGENCY_SIZE, GRACE_PERIOD]
+    ):
         cohorts += _build_cohorts(incident, rows, categorizer, now)
         for row in rows:
             finished_row_ids += row.finished_row_ids
@@ -121,9 +123,13 @@ def _get_outcome(row: Row) -> Outcome | None:
 def _categorize_letters(cohort: Cohort, row: Row, incident: Incident, categorizer: Categorizer) -> Cohort:
     facts = get_letter_facts(row)
     category, state = categorizer.get_category(facts), cohort.state
-    if state is State.FAILING and category is IncidentCategory.TERMINAL and incident.category != category:
-        state = State.WAITING  # The letters move to another incident as soon as they have a group.
-    return replace(cohort, state=state, category=category, is_retried=categorizer.has_automatic_policy(facts))
+    if state is State.FAILING and leaves_incident(incident, category):
+        unassigned = IncidentMessage.objects.filter(rule=incident.rule_id, incident=None)
+        if unassigned.filter(dead_letter_id__in=row.sample_ids).exists():
+            state = State.WAITING  # The letters move to another incident as soon as they have a group.
+    return replace(
+        cohort, state=state, category=category, has_automatic_retries=categorizer.has_automatic_policy(facts)
+    )
 
 
 def _categorize_queued(
@@ -131,11 +137,17 @@ def _categorize_queued(
 ) -> Cohort:
     if error is None:
         return replace(cohort, state=State.WAITING) if cohort.is_open else cohort  # The sample has just left its queue.
-    category = categorize_unreachable(incident.lane) if row.is_unreachable else categorizer.get_category(error.facts)
+    if incident.category == IncidentCategory.OUTAGE:
+        # A failing dependency causes odd errors too, such as unparsable replies. A bug shows in the message's letter.
+        category = IncidentCategory.OUTAGE
+    elif row.is_unreachable:
+        category = categorize_unreachable(incident.lane)
+    else:
+        category = categorizer.get_category(error.facts)
     return replace(
         cohort,
         category=category,
-        is_retried=True,
+        has_automatic_retries=True,
         needs_attention=category is IncidentCategory.ERROR,
         message_type=error.facts.message_type,
     )

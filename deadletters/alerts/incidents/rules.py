@@ -4,23 +4,25 @@
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.alerts.incidents.facts import Cohort, IncidentFacts, LaneFacts, Outcome, State
+from deadletters.alerts.incidents.facts import Cohort, IncidentFacts, LaneFacts, State
 from deadletters.models.alerts import Alert, AlertRule, Emergency, Incident, IncidentCategory, IncidentScope, Severity
 
-LASTING = timedelta(minutes=5)
+REPORT_AFTER = timedelta(minutes=5)
 """How long a queued message must have been failing, or waiting for a worker, before it is reported."""
-WINDOW = timedelta(hours=1)
+CLUSTER_WINDOW = timedelta(hours=1)
 """Failures count towards the same emergency if they began within this time of each other."""
-MANY = 100
+EMERGENCY_SIZE = 100
 """The number of `Terminal` letters, or of messages in a blocked stream, that makes an emergency."""
 JOIN_PAGE_WITHIN = timedelta(minutes=5)
 DAY = timedelta(days=1)
+COUNTS_TRUSTED_FOR = DAY
+"""A lack of successes pages only this soon after a failure. Counts expire, which must not make old letters page."""
 FLAPPING_RECURRENCES = 2
 """After this many recurrences without a quiet period, an incident that clears by itself stays open until it has one."""
 
@@ -59,6 +61,8 @@ def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, V
     for candidates in candidates_by_lane.values():
         for incident_id, emergency in _find_emergencies(candidates, context).items():
             verdicts[incident_id] = Verdict(Severity.EMERGENCY, emergency)
+    for facts in _find_bystanders(all_facts, verdicts, context):
+        verdicts[facts.incident.pk] = Verdict(_get_severity(facts, context))
     return verdicts
 
 
@@ -77,7 +81,7 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
     """Return the new emergencies among the incidents of one lane."""
     threshold = context.rule.emergency_threshold
     with_errors = _find_clusters(candidates, IncidentCategory.ERROR, threshold, context.now)
-    with_terminal_letters = _find_clusters(candidates, IncidentCategory.TERMINAL, MANY, context.now)
+    with_terminal_letters = _find_clusters(candidates, IncidentCategory.TERMINAL, EMERGENCY_SIZE, context.now)
     emergencies = {}
     for facts in candidates:
         incident = facts.incident
@@ -96,21 +100,21 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
 
 
 def _list_lasting_failures(cohort: Cohort, lane: LaneFacts, now: datetime) -> Sequence[datetime]:
-    """Return when each message began to fail, if it is a dead letter or has been failing for LASTING."""
+    """Return when each message began to fail, if it is a dead letter or has been failing for REPORT_AFTER."""
     if not cohort.is_open or cohort.state is State.WAITING:
         return []
     if cohort.is_letter:
         return cohort.failure_times
-    if lane.is_paused:
-        return []
-    times = [time for time in cohort.failure_times if time <= now - LASTING]
+    if lane.is_paused or lane.is_overdue:
+        return []  # Without recent attempts, the error may have cleared.
+    times = [time for time in cohort.failure_times if time <= now - REPORT_AFTER]
     if cohort.state is State.FAILING:
         return times
     # A retry can wait behind a backlog, or for a worker, so one old failure alone does not show that the error lasts.
     # It does last if the lane's other messages have kept failing, and none has succeeded.
     if lane.last_retry_at is None:
         return []
-    return [time for time in times if time <= lane.last_retry_at - LASTING and lane.has_only_failed_since(time)]
+    return [time for time in times if time <= lane.last_retry_at - REPORT_AFTER and lane.has_only_failed_since(time)]
 
 
 def _find_clusters(
@@ -122,7 +126,7 @@ def _find_clusters(
     """
     failures = []
     for facts in candidates:
-        if not facts.incident.has_new_failures and size > 1:
+        if not facts.incident.has_own_failures and size > 1:
             continue  # These letters are old, and have only been retried at the same time.
         for cohort in facts.cohorts:
             if cohort.category is category:
@@ -137,59 +141,80 @@ def _find_clusters(
         last = first + size - 1
         # A type that has one message every few hours can be broken too.
         is_broken = category is IncidentCategory.ERROR and lane.has_only_failed_since(times[first])
-        if times[last] - times[first] <= WINDOW or (is_broken and _can_trust_counts(times[last], now)):
+        if times[last] - times[first] <= CLUSTER_WINDOW or (is_broken and times[last] > now - COUNTS_TRUSTED_FOR):
             clustered.update(incident_ids[first : last + 1])
     return clustered
 
 
-def _can_trust_counts(since: datetime, now: datetime) -> bool:
-    """Return False for an old time. The counts of successes expire, which must not make old letters page."""
-    return since > now - DAY
+def _find_bystanders(
+    all_facts: Sequence[IncidentFacts], verdicts: Mapping[UUID, Verdict], context: Context
+) -> list[IncidentFacts]:
+    """Return the small incidents that have counted towards an emergency which another error explains by itself.
+
+    For example, one poison message from just before a bad deploy must not keep the page open after the rollback.
+    """
+    thresholds = {Emergency.ERRORS: context.rule.emergency_threshold, Emergency.TERMINAL_LETTERS: EMERGENCY_SIZE}
+    clusters = defaultdict(list)
+    for facts in all_facts:
+        incident, emergency = facts.incident, verdicts[facts.incident.pk].emergency
+        if emergency in thresholds:
+            clusters[emergency, incident.source, incident.lane, incident.page_id].append(facts)
+
+    bystanders = []
+    for (emergency, *_), cluster in clusters.items():
+        threshold = thresholds[emergency]
+        small = [facts for facts in cluster if facts.size < threshold]
+        has_main_error = any(facts.open_size >= threshold for facts in cluster)
+        if has_main_error and sum(facts.size for facts in small) < threshold:
+            bystanders += [facts for facts in small if not any(map(_blocks_many, facts.open_cohorts))]
+    return bystanders
 
 
 def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
     """Return True if an outage has not cleared within the rule's time."""
     rule = context.rule
+    cutoff = context.now - rule.outage_time
     cohorts = [cohort for cohort in failing if cohort.category is IncidentCategory.OUTAGE]
-    overdue = [cohort for cohort in cohorts if cohort.failing_since <= context.now - rule.outage_time]
-    if not overdue:
+    expired = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
+    if not expired:
         return False
-    if any(cohort.is_retried for cohort in overdue):
+    if any(cohort.has_automatic_retries for cohort in expired):
+        return True
+
+    if rule.emergency_threshold == 1 or sum(cohort.size for cohort in cohorts) >= EMERGENCY_SIZE:
         return True
 
     # A letter that no policy recovers stays open after the shortest outage, so its age alone is no evidence.
-    first_failure = min(cohort.failing_since for cohort in cohorts)
-    last_failure = max(max(cohort.failure_times) for cohort in cohorts)
-    if last_failure - first_failure >= rule.outage_time:
-        return True
-    if not lane.has_succeeded_since(last_failure) and _can_trust_counts(last_failure + rule.outage_time, context.now):
-        return True
-    # The outage was short. It matters if it has left many letters, or if every message matters to the rule.
-    return sum(cohort.size for cohort in cohorts) >= MANY or rule.emergency_threshold == 1
+    times = [time for cohort in cohorts for time in cohort.failure_times if not lane.has_succeeded_since(time)]
+    if len(times) < rule.emergency_threshold:
+        return False
+    return min(times) <= cutoff and max(times) > cutoff - COUNTS_TRUSTED_FOR
 
 
 def _blocks_many(cohort: Cohort) -> bool:
     if cohort.category is IncidentCategory.OUTAGE and not cohort.needs_attention:
         return False  # Every outage delays other messages, and it still gets its time to clear.
-    return cohort.blocks_perspective or cohort.blocked_messages + 1 >= MANY  # The failed message counts too.
+    return cohort.blocks_perspective or cohort.blocked_messages + 1 >= EMERGENCY_SIZE  # The failed message counts too.
 
 
 def _get_severity(facts: IncidentFacts, context: Context) -> Severity:
     """Return the severity of an incident that is not an emergency."""
     incident = facts.incident
+    if any(cohort.blocks_while_held for cohort in facts.cohorts):
+        return Severity.NEEDS_ATTENTION  # The operator has held one message, not those behind it.
+    if incident.category == IncidentCategory.TERMINAL:
+        return Severity.NONE  # Such letters get a daily notification instead of a start and an end.
     severities = [Severity.NONE]
     if facts.open_cohorts:
         # The severity does not fall during a retry. Otherwise each failed retry would be announced as an escalation.
-        severities.append(Severity(incident.severity))
+        severities.append(min(Severity(incident.severity), Severity.NEEDS_ATTENTION))
     if _is_flapping(facts, context):
         severities.append(Severity.RETRYING)
     for cohort in facts.cohorts:
-        if cohort.state is State.HELD and cohort.blocked_messages and not cohort.is_muted:
-            severities.append(Severity.NEEDS_ATTENTION)  # The operator has held one message, not those behind it.
-        elif _list_lasting_failures(cohort, facts.lane, context.now):
+        if _list_lasting_failures(cohort, facts.lane, context.now):
             if cohort.needs_attention:
                 severities.append(Severity.NEEDS_ATTENTION)
-            elif incident.has_new_failures:
+            elif incident.has_own_failures:
                 severities.append(Severity.RETRYING)
     return max(severities)
 
@@ -216,17 +241,43 @@ def continues(incident: Incident, failed_at: datetime, lane: LaneFacts, context:
 
     An incident stays unfinished as long as one letter is open, which must not hide the error's next wave.
     """
-    if incident.last_failed_at is None or not is_quiet(incident, failed_at, context):
+    last_failed_at = incident.last_failed_at
+    if last_failed_at is None or lane.has_only_failed_since(last_failed_at):
         return True
-    if lane.has_only_failed_since(incident.last_failed_at):
-        return True
-    # A bug that affects only some messages has quiet hours. A recovered letter shows that it was fixed in between.
-    is_unfixed_bug = incident.emergency == Emergency.ERRORS and not incident.outcomes.get(Outcome.RECOVERED)
-    return is_unfixed_bug and failed_at < incident.last_failed_at + DAY
+    was_quiet = is_quiet(incident, failed_at, context)
+    if incident.emergency != Emergency.ERRORS:
+        return not was_quiet
+
+    # A bug that affects only some messages has quiet hours, so a second page needs a sign that it had been fixed.
+    has_deployed = lane.last_deploy_at is not None and lane.last_deploy_at > last_failed_at
+    if was_quiet:
+        return not (has_deployed or incident.has_successes or failed_at > incident.started_at + DAY)
+    # The margin is for the failures that are still arriving from before a rollback.
+    return not (has_deployed and incident.has_successes and failed_at > last_failed_at + REPORT_AFTER)
+
+
+def continues_terminal_burst(recent_letters: int) -> bool:
+    """Return True if a burst with this many open letters within CLUSTER_WINDOW takes the next `Terminal` letter.
+
+    Once a burst has subsided, the everyday letters of its error must not keep its page open. A burst lasts down to half
+    the rate that pages, so that a borderline rate does not page again and again.
+    """
+    return recent_letters >= EMERGENCY_SIZE // 2
+
+
+def leaves_incident(incident: Incident, category: IncidentCategory) -> bool:
+    """Return True if a letter that has failed with an error of `category` has become part of another problem.
+
+    For example, a card that is declined once the gateway is back must not keep the outage's page open. But an outage
+    during a recovery says nothing about the bug for which the letter is being recovered.
+    """
+    if incident.category == IncidentCategory.ERROR and category is IncidentCategory.OUTAGE:
+        return False
+    return incident.category != category
 
 
 def choose_page(
-    incident: Incident,
+    facts: IncidentFacts,
     verdict: Verdict,
     paged: Sequence[Incident],
     context: Context,
@@ -236,10 +287,11 @@ def choose_page(
     """Return the open page that a new emergency joins, or None if it needs a new page.
 
     Args:
-        incident, verdict: The new emergency.
+        facts, verdict: The new emergency.
         paged: The incidents that have a page.
         workers_seen_at: The latest heartbeat of any worker of the built-in queues.
     """
+    incident = facts.incident
     for other in paged:
         page = other.page
         assert page is not None
@@ -248,7 +300,7 @@ def choose_page(
         if verdict.emergency == other.emergency == Emergency.OUTAGE:
             # One outage often raises several errors, such as timeouts and then HTTP 503.
             is_same_lane = (incident.source, incident.lane) == (other.source, other.lane)
-            if is_same_lane and not is_quiet(other, incident.started_at, context):
+            if is_same_lane and other.has_own_failures and continues(other, incident.started_at, facts.lane, context):
                 return page
         if verdict.emergency == other.emergency == Emergency.NOT_DRAINED:
             # While all workers are down, one lane after another gets its first message.

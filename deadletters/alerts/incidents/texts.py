@@ -14,7 +14,7 @@ from deadletters.alerts.findings import Finding, format_counts, format_letters, 
 from deadletters.alerts.incidents.changes import Change, Event
 from deadletters.alerts.incidents.errors import load_queued_errors
 from deadletters.alerts.incidents.facts import Cohort, Outcome, State
-from deadletters.alerts.incidents.rules import MANY, Context
+from deadletters.alerts.incidents.rules import EMERGENCY_SIZE, Context
 from deadletters.base.timeouts import statement_timeout
 from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.models import Alert, AlertRule, Decision, FailureGroup, GroupFingerprint, Incident
@@ -36,10 +36,10 @@ MAX_ERRORS = 10
 """The most errors that one notification lists."""
 
 _EMERGENCY_SENTENCES = {
-    Emergency.ERRORS: "Messages have failed with an unexpected error. Fix it or roll back.",
-    Emergency.OUTAGE: "The work of an outage is unfinished after {minutes:,} min, so check its cause.",
+    Emergency.ERRORS: "Messages have failed with an unexpected error, so check the latest deploy.",
+    Emergency.OUTAGE: "An outage has left messages unfinished after {minutes:,} min. Check the dependency.",
     Emergency.NOT_DRAINED: "Messages are due, but no worker runs them, so check the workers.",
-    Emergency.TERMINAL_LETTERS: f"At least {MANY} messages have failed permanently within an hour, so check the cause.",
+    Emergency.TERMINAL_LETTERS: f"At least {EMERGENCY_SIZE} messages have failed permanently within an hour.",
     Emergency.BLOCKED: "A failed message blocks the messages behind it. Fix it, or give it up.",
 }
 
@@ -138,6 +138,8 @@ def _get_action(severity: Severity, unfinished: Sequence[Cohort], counts: Mappin
     if severity is Severity.NEEDS_ATTENTION:
         return findings.ACTION_NEEDED
     if severity is Severity.NONE:
+        if any(cohort.is_open for cohort in unfinished):  # They are `Terminal` letters.
+            return findings.ACTION_NEEDED
         if unfinished:
             return findings.HELD
         return findings.RESOLVED if Outcome.MOVED in counts else findings.NO_ACTION
@@ -151,9 +153,9 @@ def _get_action(severity: Severity, unfinished: Sequence[Cohort], counts: Mappin
 
 def _get_label(event: Event, incidents: Sequence[Incident]) -> str:
     label = f"Incident {event}"
-    if event not in (Event.STARTED, Event.STARTED_AND_ENDED, Event.REGRESSED):
+    if event not in (Event.STARTED, Event.STARTED_AND_ENDED):
         return label
-    if not any(incident.has_new_failures for incident in incidents):
+    if not any(incident.has_own_failures for incident in incidents):
         return f"{label} (earlier letters)"
     if any(incident.is_regression for incident in incidents):
         return f"{label} (regression)"
@@ -166,7 +168,7 @@ def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
     """Return a masked "TITLE in LANES" for each error, starting with that of the first incident. See `name_error`."""
     lanes_by_error: dict[FailureGroup | str, list[str]] = defaultdict(list)
     for incident in incidents:
-        error = incident.error_title or groups.get(incident.fingerprint) or "The error of a deleted group"
+        error = incident.error_title or groups.get(incident.fingerprint) or "An error"
         lanes_by_error[error].append(incident.lane)
     names = []
     for error, lanes in list(lanes_by_error.items())[:MAX_ERRORS]:
@@ -178,7 +180,7 @@ def _name_errors(incidents: Sequence[Incident], groups: Groups) -> list[str]:
 
 
 def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> tuple[str, str]:
-    """Return the path of the page to open, and an error message.
+    """Return the path of the link, and an error message.
 
     The link leads to the letters that need attention, even if their error has changed. Only the linked group is quoted,
     because erasure finds a notification by its link.
@@ -191,10 +193,14 @@ def _choose_link_and_sample(change: Change, groups: Groups, rule: AlertRule) -> 
     if cohorts and cohorts[0].group_id and (group is None or group.pk != cohorts[0].group_id):
         group = FailureGroup.objects.filter(pk=cohorts[0].group_id).first() or group
     if group:
-        return add_source(group.get_absolute_url(), rule), group.sample_message
+        return add_source(group.get_absolute_url(), rule), _quote_group(group)
     if incident.error_title:
         return _get_queue_path(incident), ""
     return add_source(reverse("deadletters:overview"), rule), ""
+
+
+def _quote_group(group: FailureGroup) -> str:
+    return f"Error message: {group.sample_message}" if group.sample_message else ""
 
 
 def _get_queue_path(incident: Incident) -> str:
@@ -230,7 +236,7 @@ def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: Aler
     if any(cohort.blocks_perspective for cohort in unfinished):
         yield "The whole perspective is blocked."
     if blocked := max((cohort.blocked_messages for cohort in unfinished), default=0):
-        amount = f"at least {blocked}" if blocked >= MANY else str(blocked)
+        amount = f"at least {blocked}" if blocked >= EMERGENCY_SIZE else str(blocked)
         yield f"Messages waiting in a blocked stream: {amount}."
     by_urgency = sorted(unfinished, key=lambda cohort: (not cohort.needs_attention, not cohort.is_open))
     decisions = [cohort.decision for cohort in by_urgency if cohort.decision]

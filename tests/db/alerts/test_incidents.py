@@ -337,7 +337,7 @@ def test_regression_during_an_incident_is_announced_once(orders):
     pass_time(minutes=5)
     FailureGroup.objects.update(state="resolved", state_at=timezone.now())
     dead_letter_messages(1)
-    assert check_gists() + check_gists() == [(NOBODY, "Incident continued (regression)")]
+    assert check_gists() + check_gists() == [(NOBODY, "Incident regressed")]
 
     heal(orders)
     pass_time(hours=2)

@@ -13,7 +13,7 @@ from deadletters.models import DeadLetter, Decision, Disposition, IncidentMessag
 from deadletters.reports.backlog import get_backlog
 from deadletters.triage.groups.refingerprint import update_groups
 from queues import Terminal, append_event, projects, publish
-from queues.core.exceptions import ExchangeRefused
+from queues.core.exceptions import ExchangeRefused, NotReady
 from queues.core.registry import registry
 from queues.models import InboxMessage
 from queues.perspectives import subscribe
@@ -21,7 +21,7 @@ from queues.store.controls import database_now
 from queues.transports.inbox import InboxTransport
 from tests.support.draining import drain
 from tests.support.factories import create_letter
-from tests.support.queued import create_pause, lease_columns
+from tests.support.queued import create_pause, create_worker, lease_columns
 from tests.support.traffic import CHARGE, MAIL, ORDER, CardDeclined, GatewayError, Traffic, mentions
 
 BUG, OTHER_BUG, DECLINED = KeyError("total"), ZeroDivisionError(), CardDeclined("Insufficient funds")
@@ -139,19 +139,149 @@ def test_only_a_later_emergency_opens_another_page(timeline, traffic, fail, minu
     assert len(timeline.list_opened_pages()) == pages
 
 
-def test_bug_that_is_deployed_again_pages_again_although_one_letter_is_left(timeline, traffic, fail):
+@pytest.mark.parametrize(
+    ("is_fixed", "is_deployed", "minutes", "pages"),
+    [
+        (True, True, 30, 2),
+        (True, False, 30, 1),
+        (False, True, 30, 1),
+        (True, False, 2 * HOUR, 2),
+        (False, True, 2 * HOUR, 2),
+        (False, False, 2 * HOUR, 1),
+    ],
+)
+def test_bug_with_an_open_page_pages_again_if_it_had_gone(
+    timeline, traffic, fail, is_fixed, is_deployed, minutes, pages
+):
     timeline.run(1, lambda: traffic.deploy("1.1"))
-    traffic.errors[ORDER] = BUG
-    fail(None, 2)
-    fail(BUG)
-    traffic.errors.clear()
-    traffic.deploy("1.2")
-    timeline.run(3, traffic.maintain)
-    timeline.wait(2 * HOUR)
+    fail(BUG, 2)
+    retrying = traffic.send(ORDER, BUG)
+    timeline.run(4, step=2)
+    if is_fixed:
+        retrying.error = None
+    if is_deployed:
+        traffic.deploy("1.2")
+    timeline.run(2, lambda: traffic.send(ORDER))
+    timeline.wait(minutes)
 
+    drain()
     fail(BUG, 2)
 
-    assert list_page_times(timeline) == [(1, None), (124, None)]
+    assert [page.resolved_at for page in timeline.list_opened_pages()] == [None] * pages
+
+
+@pytest.mark.parametrize(
+    ("other_error", "error", "batches"),
+    [
+        (OTHER_BUG, BUG, [2]),
+        (OTHER_BUG, BUG, [1, 1]),
+        pytest.param(Terminal("Invalid address"), DECLINED, [99, 1], marks=pytest.mark.slow),
+    ],
+)
+def test_earlier_letter_with_another_error_does_not_keep_a_page_open(timeline, fail, other_error, error, batches):
+    fail(other_error)
+    timeline.wait(40)
+    for count in batches:
+        fail(error, count)
+    timeline.run(1)
+
+    give_up(timeline, error_class__endswith=type(error).__name__)
+    timeline.check()
+
+    assert list_page_times(timeline) == [(40, 41)]
+    assert len([title for title in timeline.get_titles() if "ended" in title]) == 1
+
+
+def test_page_about_two_different_errors_waits_for_both(timeline, fail):
+    fail(BUG)
+    fail(OTHER_BUG)
+
+    give_up(timeline, error_class="KeyError")
+    timeline.check()
+
+    assert list_page_times(timeline) == [(0, None)]
+
+
+def test_one_odd_error_during_a_short_outage_does_not_page(timeline, traffic):
+    charges = [traffic.send(CHARGE, REFUSED) for _ in range(2)]
+    timeline.run(10, step=5)
+    for charge in charges:
+        charge.error, charge.transient_error = None, ValueError("The reply is not JSON")
+
+    timeline.run(10, step=5)
+
+    assert not InboxMessage.objects.exists()
+    assert timeline.get_pages() == []
+
+
+def test_bug_that_follows_an_outage_gets_its_own_page(timeline, traffic):
+    traffic.errors[CHARGE] = REFUSED
+    for _ in range(2):
+        traffic.send(CHARGE, max_attempts=4)
+    timeline.run(90, step=30)
+
+    traffic.errors[CHARGE] = BUG
+    drain()
+    check_rules()  # The letters have no group yet.
+    timeline.check()
+
+    assert list_page_times(timeline) == [(60, 90), (90, None)]
+    assert "KeyError" in timeline.list_opened_pages()[1].notification.title
+
+
+def test_outage_that_has_cleared_during_a_pause_does_not_page_at_the_resume(timeline, traffic):
+    charge = traffic.send(CHARGE, REFUSED)
+    timeline.run(15, step=5)
+    pause = create_pause(CHARGE)
+    timeline.run(90, step=90)
+    charge.error = None
+    create_worker()
+
+    pause.delete()
+    timeline.check()
+    timeline.run(2)
+
+    assert timeline.get_pages() == []
+
+
+def test_isolated_failures_of_a_handler_that_runs_once_are_no_long_outage(timeline, traffic, fail):
+    traffic.register(PARCEL, atomic=False, max_attempts=1)
+    for _ in range(3):
+        succeed(traffic, PARCEL)
+        fail(GatewayError(503), 1, PARCEL)
+        timeline.wait(40)
+
+    timeline.run(2 * HOUR, step=HOUR)
+
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.parametrize("error", [BUG, DECLINED])
+def test_chat_hears_once_of_messages_behind_a_held_letter(timeline, traffic, fail, error):
+    traffic.register(PARCEL, after_death="hold")
+    fail(error, 1, PARCEL, stream="parcel-1")
+    DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    timeline.run(2 * HOUR, step=2 * HOUR)
+    timeline.sent.clear()
+
+    timeline.run(3 * DAY, lambda: traffic.send(PARCEL, stream="parcel-1"), step=DAY)
+
+    (title,) = timeline.get_titles()
+    assert title.startswith("Action needed. Incident blocked a stream")
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.slow
+def test_chat_hears_that_a_backlog_of_retries_has_grown(timeline, traffic):
+    traffic.send(CHARGE, REFUSED)
+    timeline.run(10, step=5)
+    for _ in range(120):
+        traffic.send(CHARGE, REFUSED)
+
+    timeline.run(6, step=2)
+
+    _start, growth = (notification for _minute, notification in timeline.sent["default"])
+    assert "Messages queued: 121." in growth.body
 
 
 def test_shared_page_resolves_with_its_last_emergency_despite_unrelated_letters(timeline, fail):
@@ -223,6 +353,21 @@ def test_outage_with_several_errors_opens_one_page(timeline, fail):
         timeline.wait(30)
 
     assert list_page_times(timeline) == [(60, None)]
+
+
+@pytest.mark.slow
+def test_unreachable_destination_keeps_one_page_when_its_messages_become_letters(timeline, monkeypatch):
+    def refuse(_transport, _message):
+        raise NotReady("Connection refused")
+
+    monkeypatch.setattr(InboxTransport, "publish", refuse)
+    timeline.run(2 * HOUR, lambda: publish("shop.Shipped", {}, destination="here", max_attempts=1), step=HOUR)
+
+    timeline.wait(3 * DAY)
+    timeline.run(4 * HOUR, step=HOUR)
+
+    assert DeadLetter.objects.count() == 2
+    assert list_page_times(timeline) == [(HOUR, None)]
 
 
 def test_card_that_is_declined_after_an_outage_does_not_keep_its_page_open(timeline, traffic):

@@ -18,11 +18,11 @@ END $$;
 -- One statement reads both the queue and the letters, so a message that is just being dead-lettered is seen exactly once.
 -- A message that is in neither table has succeeded, or its letter has been deleted.
 --
--- p_lasting, p_many: LASTING and MANY of rules.py. p_grace: GRACE_PERIOD of reading.py.
+-- p_report_after, p_emergency_size: REPORT_AFTER and EMERGENCY_SIZE of rules.py. p_grace: GRACE_PERIOD of reading.py.
 -- sample_ids: the newest and the oldest letter or queued message.
 CREATE FUNCTION deadletters_read_incident_{{work}}(
     p_rule bigint, p_incident uuid, p_after bigint, p_limit integer, p_now timestamptz,
-    p_lasting interval, p_many integer, p_grace interval
+    p_report_after interval, p_emergency_size integer, p_grace interval
 ) RETURNS TABLE (
     state text, is_letter boolean, is_unreachable boolean, recovery_status integer, is_duplicate boolean, fingerprint text,
     source_table text, message_type text, cause text, failure_reason integer, source_reason text, error_class text, error_code text,
@@ -38,7 +38,7 @@ BEGIN
            letter.source_table, letter.message_type, letter.cause, coalesce(queued.failure_reason, letter.failure_reason),
            letter.source_reason, coalesce(queued.error_class, letter.error_class), letter.error_code,
            count(*),
-           (array_agg(began.at ORDER BY began.at DESC))[:5 * p_many],
+           (array_agg(began.at ORDER BY began.at DESC))[:5 * p_emergency_size],
            min(greatest(began.at, letter.decided_at)),
            min(queued.retry_at),
            max(letter.delay_cap),
@@ -56,12 +56,12 @@ BEGIN
            SELECT CASE WHEN w.scheduled_for >= {{stopped_until}} THEN 'held'
                        WHEN c.failures > 0 THEN 'failing'
                        WHEN w.failing_since IS NULL THEN 'waiting'
-                       WHEN w.attempts - w.delays - w.releases > 1 AND w.scheduled_for >= w.failing_since + p_lasting THEN 'failing'
+                       WHEN w.attempts - w.delays - w.releases > 1 AND w.scheduled_for >= w.failing_since + p_report_after THEN 'failing'
                        ELSE 'awaiting_retry' END AS state,
                   c.failures > 0 AS is_unreachable, w.failing_since, w.failure_reason, w.stream_id,
                   split_part(substr(w.error, 1, 200), ':', 1) AS error_class,
                   greatest(w.scheduled_for, c.retry_at) AS retry_at,
-                  deadletters_count_blocked_{{work}}({{queue}}, w.stream_id, w.position, p_now, p_many) AS blocked_messages
+                  deadletters_count_blocked_{{work}}({{queue}}, w.stream_id, w.position, p_now, p_emergency_size) AS blocked_messages
              FROM (SELECT * FROM {{work}} w WHERE n.dead_letter_id IS NULL AND w.{{id}} = n.message_id LIMIT 1) w
              LEFT JOIN queues_circuits c ON '{{work}}' = 'wh_outbox' AND c.name = {{lane}}
             WHERE w.processed_at IS NULL AND w.dead_letter_id IS NULL  -- The letter of a recovery has its state.
@@ -83,7 +83,7 @@ BEGIN
                   SELECT d.dead_letter_id FROM wh_dead_letters d WHERE d.source_id = n.message_id AND d.source_table || '' = '{{work}}'))
             LIMIT 1) letter ON true
       LEFT JOIN LATERAL (
-           SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_many) AS blocked_messages
+           SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_emergency_size) AS blocked_messages
              FROM queues_stream_blocks b WHERE letter.stream_id IS NOT NULL AND b.dead_letter_id = letter.id LIMIT 1) block ON true
      CROSS JOIN LATERAL (SELECT coalesce(queued.failing_since, n.first_failed_at)) AS began(at)
      GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13,
