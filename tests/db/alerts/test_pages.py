@@ -214,19 +214,20 @@ def test_one_odd_error_during_a_short_outage_does_not_page(timeline, traffic):
     assert timeline.get_pages() == []
 
 
-def test_bug_that_follows_an_outage_gets_its_own_page(timeline, traffic):
+@pytest.mark.parametrize(("minutes", "outage_pages"), [(15, []), (90, [(60, 90)])])
+def test_bug_that_follows_an_outage_gets_its_own_page(timeline, traffic, minutes, outage_pages):
     traffic.errors[CHARGE] = REFUSED
     for _ in range(2):
         traffic.send(CHARGE, max_attempts=4)
-    timeline.run(90, step=30)
+    timeline.run(minutes, step=minutes // 3)
 
     traffic.errors[CHARGE] = BUG
     drain()
-    check_rules()  # The letters have no group yet.
+    assert check_rules() == (0, 0)  # The letters have no group yet.
     timeline.check()
 
-    assert list_page_times(timeline) == [(60, 90), (90, None)]
-    assert "KeyError" in timeline.list_opened_pages()[1].notification.title
+    assert list_page_times(timeline) == [*outage_pages, (minutes, None)]
+    assert "KeyError" in timeline.list_opened_pages()[-1].notification.title
 
 
 def test_outage_that_has_cleared_during_a_pause_does_not_page_at_the_resume(timeline, traffic):
