@@ -32,7 +32,7 @@ def test_tasks_that_expire_while_the_worker_is_busy_are_announced_and_can_be_rec
     project.release()
 
     eventually(lambda: DeadLetter.objects.filter(source_reason="expired").count() == 10, "each task has a letter")
-    assert [get_gist(each.title, each.body)[0] for each in check_alerts()] == ["succeed"]
+    assert [get_gist(each.title)[0] for each in check_alerts()] == ["succeed"]
     assert FailureGroup.objects.count() == 1
     assert project.recover("succeed-7").recovery_status == RecoveryStatus.RECOVERED
     assert project.count("started", "succeed-7") == 1
