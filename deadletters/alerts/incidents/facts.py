@@ -95,7 +95,7 @@ class LaneFacts:
 
     Attributes:
         reports_successes: False for a source such as a dead-letter queue, of which only the failures are known.
-        last_deploy_at: When the newest build of the lane's source first appeared.
+        last_deploy_at: When the lane's source last changed its build, by a deploy or a rollback.
         last_retry_at: The latest time for which a failed message has been scheduled.
         has_due_work: Messages are running or waiting for a worker, and none has recently failed.
         is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any.

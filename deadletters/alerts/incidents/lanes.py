@@ -137,6 +137,16 @@ def _select_counts(source: str, since: datetime, now: datetime) -> QuerySet[Task
     return TaskCount.objects.filter(source=source, hour__in=[current - timedelta(hours=age) for age in range(count)])
 
 
+def _get_last_deploy_time(source: str) -> datetime | None:
+    """Return when a source last changed its build, or None if it has no builds."""
+    builds = Generation.objects.filter(source="" if source in SOURCES else source)
+    first_seen_at = builds.aggregate(at=Max("first_seen_at"))["at"]
+    # A return to an earlier build adds no row, so it shows only in the end of the build that it has replaced.
+    current_builds = builds.order_by("service", "-last_seen_at").distinct("service")
+    replaced_at = builds.exclude(pk__in=current_builds.values("pk")).aggregate(at=Max("last_seen_at"))["at"]
+    return max(filter(None, [first_seen_at, replaced_at]), default=None)
+
+
 def read_lane_facts(
     keys: Collection[LaneKey], queued_lanes: Mapping[LaneKey, Lane], now: datetime
 ) -> dict[LaneKey, LaneFacts]:
@@ -149,8 +159,7 @@ def read_lane_facts(
         counts = _select_counts(source, now - RETENTION, now).filter(task__in=[get_task_name(name) for name in names])
         last_successes = dict(counts.values_list("task").annotate(Max("last_success_at")))
         paused = pauses.get_for_lanes(source, names, now) if source in SOURCES else {}
-        builds = Generation.objects.filter(source="" if source in SOURCES else source)
-        last_deploy_at = builds.aggregate(at=Max("first_seen_at"))["at"]
+        last_deploy_at = _get_last_deploy_time(source)
         for name in names:
             lane_facts = LaneFacts(
                 reports_successes=source in SOURCES or get_task_name(name) in last_successes,

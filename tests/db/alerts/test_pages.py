@@ -192,6 +192,24 @@ def test_earlier_letter_with_another_error_does_not_keep_a_page_open(timeline, f
     assert len([title for title in timeline.get_titles() if "ended" in title]) == 1
 
 
+def test_bad_build_that_returns_after_its_rollback_pages_again_although_one_letter_is_left(timeline, traffic, fail):
+    timeline.run(1, lambda: traffic.deploy("1.0"))
+    timeline.run(1, lambda: traffic.deploy("1.1"))
+    traffic.errors[ORDER] = BUG
+    fail(None, 2)
+    fail(BUG)
+    traffic.errors.clear()
+    traffic.deploy("1.0")
+    timeline.run(3, traffic.maintain)
+    timeline.wait(30)
+
+    traffic.deploy("1.1")
+    timeline.run(1)
+    fail(BUG, 2)
+
+    assert list_page_times(timeline) == [(2, None), (36, None)]
+
+
 def test_page_about_two_different_errors_waits_for_both(timeline, fail):
     fail(BUG)
     fail(OTHER_BUG)
