@@ -91,6 +91,21 @@ class ReadOnlyAdmin(_Admin):
     def prepare_rows(self, rows: Sequence[Any]) -> None:
         """Change loaded rows in memory before they are displayed."""
 
+    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        """Mask the text of form fields that this user can only read, which Django displays as it is stored.
+
+        This changes only the row in memory. The response renders it later, and nothing saves it afterwards.
+        """
+        response = super().render_change_form(request, context, *args, **kwargs)
+        admin_form = context["adminform"]
+        row = admin_form.form.instance
+        for field in self.opts.concrete_fields:
+            if field.name in admin_form.readonly_fields and _is_free_text(field):
+                text = getattr(row, field.name)
+                if text and isinstance(text, str):
+                    setattr(row, field.name, mask_text(text))
+        return response
+
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
         filters = [entry[0] if isinstance(entry, tuple) else entry for entry in self.list_filter]
         names = [getattr(list_filter, "parameter_name", list_filter) for list_filter in filters]

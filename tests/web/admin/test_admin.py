@@ -9,6 +9,7 @@ from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEve
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select
+from tests.support.planting import build_url, find_leak
 
 pytestmark = pytest.mark.django_db
 
@@ -49,6 +50,37 @@ def test_pages_render_masked_and_escaped(clients, rows, role):
             assert response.status_code == (403 if is_about_accounts and role != "Leads" else 200), url
             assert SECRET not in content, url
             assert "<script>alert(1)" not in content, url
+
+
+@pytest.mark.parametrize(
+    ("model", "field"),
+    [
+        (RecoveryPolicy, "error_code"),
+        (RecoveryPolicy, "error_class"),
+        (RecoveryPolicy, "message_type"),
+        (DeadLetter, "cause"),
+        (DeadLetter, "operator_notes"),
+        (FailureGroup, "runbook"),
+        (SourcePause, "reason"),
+        (LegalHold, "reason"),
+    ],
+)
+def test_secret_in_a_field_is_masked_for_a_viewer(signed_in, rows, model, field):
+    client = signed_in(create_user("vic", "Viewers", is_staff=True))
+    model.objects.filter(pk=rows[model]).update(**{field: build_url("")})
+
+    for url in (admin_url(model, "changelist"), admin_url(model, "change", rows[model])):
+        response = client.get(url)
+        assert response.status_code == 200
+        assert find_leak(response.text) is None, url
+
+
+def test_editable_field_is_not_masked_because_saving_would_store_the_mask(clients, rows):
+    RecoveryPolicy.objects.filter(pk=rows[RecoveryPolicy]).update(error_code=build_url(""))
+
+    response = clients["Leads"].get(admin_url(RecoveryPolicy, "change", rows[RecoveryPolicy]))
+
+    assert response.context["adminform"].form["error_code"].value() == build_url("")
 
 
 @pytest.mark.slow
