@@ -240,6 +240,26 @@ def test_canaries_that_fail_during_the_count_keep_their_places(unconfirmed_run):
     assert counts.get_capacity(unconfirmed_run, Plan()) == 0
 
 
+@pytest.mark.parametrize("queries_before", range(1, 5))
+def test_last_item_in_flight_may_end_between_any_two_queries_of_the_count(queries_before):
+    run = create_run([create_letter(), create_letter()], states=[ItemState.SENT], state=RunState.RUNNING)
+    queries = []
+
+    def end_item_after_query(execute, sql, *args):
+        result = execute(sql, *args)
+        queries.append(sql)
+        if len(queries) == queries_before:
+            run.items.filter(state=ItemState.SENT).update(state=ItemState.RECOVERED)
+        return result
+
+    with connection.execute_wrapper(end_item_after_query):
+        counts = ItemCounts.load(run, Plan(canary=1))
+
+    assert counts.in_flight == 1
+    assert counts.extra == 0
+    assert counts.next_extra_at is None
+
+
 def test_canaries_that_fail_as_their_observation_ends_do_not_pass(unconfirmed_run):
     unconfirmed_run.items.filter(state=ItemState.REDELIVERED).update(state=ItemState.FAILED_AGAIN)
 
