@@ -18,6 +18,7 @@ from queues.workers import circuits
 from tests.support.budgets import lift_budgets
 from tests.support.factories import reset_clock
 from tests.support.programs import require_program
+from tests.support.unrelated import add_unrelated_rows
 
 _USED_TABLES_SQL = """
 SELECT relname FROM pg_class
@@ -167,6 +168,13 @@ def _load_rows(dumps: Mapping[str, str]) -> None:
         for table, rows in dumps.items():
             cursor.execute(_LOAD_SQL.format(table), [rows])
     ContentType.objects.clear_cache()
+
+
+@pytest.fixture
+def unrelated_rows(db: None) -> Iterator[None]:
+    """Add unrelated letters, streams, queued messages and a run. Fail if the test has changed or locked any of them."""
+    with add_unrelated_rows():
+        yield
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """Fixtures shared by the database tests."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -11,8 +12,10 @@ from django.db import connection
 from queues import projects, send
 from queues.core import tuning
 from queues.core.registry import Registry
+from queues.core.sources import INBOX, PERSPECTIVES
 from queues.perspectives import subscribe
 from tests.support.factories import create_user
+from tests.support.rows import expire_message_leases, make_messages_due
 from tests.support.sources import DESTINATION, QUEUES, SourceDriver, create_driver
 
 
@@ -42,25 +45,15 @@ def inbox_row(sql: Callable[..., Any]) -> Callable[[UUID], dict[str, Any] | None
 
 
 @pytest.fixture
-def make_all_due(sql: Callable[..., Any]) -> Callable[[], None]:
+def make_all_due() -> Callable[[], None]:
     """Return a function that makes every inbox message due, skipping retry delays."""
-
-    def make_due() -> None:
-        sql("UPDATE wh_inbox SET scheduled_for = now() - interval '1 second' WHERE scheduled_for > now()")
-        sql("UPDATE wh_streams SET due_at = now() - interval '1 second' WHERE due_at > now()")
-
-    return make_due
+    return partial(make_messages_due, INBOX)
 
 
 @pytest.fixture
-def expire_leases(sql: Callable[..., Any]) -> Callable[[], None]:
+def expire_leases() -> Callable[[], None]:
     """Return a function that expires every inbox and stream lease."""
-
-    def expire() -> None:
-        sql("UPDATE wh_inbox SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL")
-        sql("UPDATE wh_streams SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL")
-
-    return expire
+    return partial(expire_message_leases, INBOX)
 
 
 @pytest.fixture
@@ -145,11 +138,6 @@ def project(handlers: Registry) -> Callable[..., dict[str, Any]]:
 
 
 @pytest.fixture
-def make_events_due(sql: Callable[..., Any]) -> Callable[[], None]:
+def make_events_due() -> Callable[[], None]:
     """Return a function that makes every perspective event due, skipping retry delays."""
-
-    def make_due() -> None:
-        sql("UPDATE wh_perspective_events SET scheduled_for = now() - interval '1 second'")
-        sql("UPDATE wh_streams SET due_at = now() - interval '1 second'")
-
-    return make_due
+    return partial(make_messages_due, PERSPECTIVES)

@@ -21,6 +21,7 @@ from deadletters.triage.letters import services
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.runs import SINGLE_BATCH, start_run
+from tests.support.unrelated import own
 
 WEBHOOK_CONFIG = {
     "BACKEND": "deadletters.connectors.webhook.WebhookConnector",
@@ -95,7 +96,7 @@ def recover_and_drain(letter: DeadLetter, user: Any) -> DeadLetter:
 def import_from_source() -> list[DeadLetter]:
     """Run the import of the connector "source", and return all letters, oldest first."""
     run_import(get_connector("source"))
-    return list(DeadLetter.objects.order_by("pk"))
+    return list(own(DeadLetter).order_by("pk"))
 
 
 def recover_all(user: Any) -> None:

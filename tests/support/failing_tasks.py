@@ -12,6 +12,7 @@ from deadletters.lifecycle.policies.queries import PolicyScope
 from deadletters.models import DeadLetter, RecoveryPolicy
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
+from tests.support.unrelated import own
 from tests.support.waiting import create_policy, run_schedule, settle
 
 RAISED = {"source_reason": "task_raised"}
@@ -59,5 +60,5 @@ def add_policy(**fields: Any) -> RecoveryPolicy:
 
 def get_decision(letter: DeadLetter | None = None) -> LetterDecision:
     """Return the decision for a letter, by default for the only one."""
-    letter_id = (letter or DeadLetter.objects.get()).pk
+    letter_id = (letter or own(DeadLetter).get()).pk
     return decide([letter_id], now=timezone.now())[letter_id]

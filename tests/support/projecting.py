@@ -22,6 +22,7 @@ from queues.models import (
 from queues.perspectives import subscribe
 from tests.support.draining import drain
 from tests.support.queued import create_worker
+from tests.support.unrelated import own
 
 PERSPECTIVES = "wh_perspective_events"
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
@@ -41,7 +42,7 @@ def applied_versions(state):
 
 def committed_versions():
     """Return the versions whose database writes were kept. The projection sends one inbox message per event."""
-    return [json.loads(message.event_data)["version"] for message in InboxMessage.objects.order_by("position")]
+    return [json.loads(message.event_data)["version"] for message in own(InboxMessage).order_by("position")]
 
 
 def get_cursor(stream, perspective="totals"):
@@ -94,6 +95,6 @@ def create_perspectives_in_many_states():
     for name in ("customers", "visits", "visits"):
         append_event("customer-1", f"test.{name}", 1)
     append_event("product-1", "test.search_index", 1)
-    PerspectiveEvent.objects.filter(perspective_name__in=("search_index", "visits")).update(
+    own(PerspectiveEvent).filter(perspective_name__in=("search_index", "visits")).update(
         position=F("position") - 10**15
     )

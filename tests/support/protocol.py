@@ -14,6 +14,7 @@ from deadletters.connectors.celery import running
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, Poller, Reception, RemoteSource, SourceWorker, TaskDelivery
 from queues.models import OutboxMessage
+from tests.support.unrelated import own
 
 
 def failure(**fields: Any) -> dict[str, Any]:
@@ -42,7 +43,7 @@ def acknowledgement(recovery: dict[str, Any], outcome: str = "published", **fiel
 def pass_time(seconds: float, *in_contact: "RemoteWorker") -> None:
     """Move the times of workers and recoveries into the past. The given workers have kept making requests."""
     delta = timedelta(seconds=seconds)
-    OutboxMessage.objects.update(**{name: F(name) - delta for name in ("scheduled_for", "lease_expiry", "created_at")})
+    own(OutboxMessage).update(**{name: F(name) - delta for name in ("scheduled_for", "lease_expiry", "created_at")})
     SourceWorker.objects.update(connected_since=F("connected_since") - delta)
     silent = SourceWorker.objects.exclude(worker_id__in=[worker.id for worker in in_contact])
     silent.update(last_seen_at=F("last_seen_at") - delta)
@@ -86,7 +87,7 @@ class RemoteWorker:
     def fail(self, **fields: Any) -> DeadLetter:
         record = failure(**fields)
         assert self.send(record) == ["stored"]
-        return DeadLetter.objects.get(source_table=self.source, origin__identity=record["id"])
+        return own(DeadLetter).get(source_table=self.source, origin__identity=record["id"])
 
     def claim(self, **fields: Any) -> list[dict[str, Any]]:
         """Return the recoveries, each with the id of the claim."""

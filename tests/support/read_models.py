@@ -16,6 +16,7 @@ from queues.perspectives.missing import find_missing_everywhere
 from queues.perspectives.status import Status, get_statuses
 from queues.store.controls import database_now
 from tests.support.triage import set_disposition
+from tests.support.unrelated import own
 
 SALE, REFUND = "test.Sale", "test.Refund"
 
@@ -83,7 +84,7 @@ def retire(key="sales", event_type=""):
 
 
 def get_open_letters():
-    letters = DeadLetter.objects.filter(recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.HELD))
+    letters = own(DeadLetter).filter(recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.HELD))
     return letters.order_by("perspective_name", "envelope__event_data")
 
 

@@ -27,6 +27,8 @@ from queues.transports.inbox import InboxTransport
 from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import HTMX
+from tests.support.rows import make_messages_due
+from tests.support.unrelated import own
 
 TYPE = "test.Mortal"
 PERSPECTIVE = "test.totals"
@@ -184,15 +186,9 @@ NON_INBOX_SOURCES = (
 def drain_until_dead_lettered(attempts: int = 1, source: str = "wh_inbox") -> DeadLetter:
     """Drain once per attempt and return the only dead letter."""
     for _ in range(attempts):
-        make_due(source)
+        make_messages_due(source)
         drain(source)
-    return DeadLetter.objects.get()
-
-
-def make_due(source: str = "wh_inbox") -> None:
-    with connection.cursor() as cursor:
-        cursor.execute(f"UPDATE {source} SET scheduled_for = now() - interval '1 second'")
-        cursor.execute("UPDATE wh_streams SET due_at = now() - interval '1 second'")
+    return own(DeadLetter).get()
 
 
 def fix_and_recover(letter: DeadLetter, handler: FailingHandler) -> bool:

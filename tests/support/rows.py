@@ -2,15 +2,21 @@
 
 import json
 import uuid
+from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
+from django.contrib.postgres.functions import TransactionNow
 from django.db import connection
 
 from queues import NewMessage, send_many
+from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, Stream
+from tests.support.unrelated import own
 
 SOURCES = ("wh_inbox", "wh_outbox", "wh_perspective_events")
 PRIMARY_KEYS = {"wh_inbox": "message_id", "wh_outbox": "message_id", "wh_perspective_events": "event_work_id"}
+MODELS = {"wh_inbox": InboxMessage, "wh_outbox": OutboxMessage, "wh_perspective_events": PerspectiveEvent}
+A_SECOND_AGO = TransactionNow() - timedelta(seconds=1)
 BODY = {"event_data": {"a": 1}, "metadata": {"headers": {"tenant": "7"}}}
 SOURCE_COLUMNS = {
     "wh_inbox": {"handler_name": "shop.handlers.place", "source_commit_sequence": 77},
@@ -46,10 +52,28 @@ def store_event(event_id=SOURCE_COLUMNS["wh_perspective_events"]["event_id"]):
         )
 
 
+def list_message_ids(source: str) -> list[UUID]:
+    """Return the ids of the test's own messages in a source, in position order."""
+    return list(own(MODELS[source]).order_by("position").values_list("pk", flat=True))
+
+
+def make_messages_due(source: str) -> None:
+    """Make the test's own messages in a source due, skipping retry delays."""
+    own(MODELS[source]).filter(scheduled_for__gt=TransactionNow()).update(scheduled_for=A_SECOND_AGO)
+    own(Stream).filter(due_at__gt=TransactionNow()).update(due_at=A_SECOND_AGO)
+
+
+def expire_message_leases(source: str) -> None:
+    """Expire the leases of the test's own streams, and of its messages in a source."""
+    for model in (MODELS[source], Stream):
+        own(model).filter(lease_token__isnull=False).update(lease_expiry=A_SECOND_AGO)
+
+
 def get_only_row(source):
     """Return the only row of a source as a dictionary."""
+    (message_id,) = list_message_ids(source)
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT * FROM {source}")
+        cursor.execute(f"SELECT * FROM {source} WHERE {PRIMARY_KEYS[source]} = %s", [message_id])
         names = [column.name for column in cursor.description]
         (row,) = cursor.fetchall()
         return dict(zip(names, row, strict=True))

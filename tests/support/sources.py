@@ -22,7 +22,7 @@ from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
-from tests.support.rows import PRIMARY_KEYS
+from tests.support.rows import PRIMARY_KEYS, expire_message_leases, list_message_ids, make_messages_due
 
 TYPE = "test.Work"
 PERSPECTIVE = "test.totals"
@@ -100,8 +100,8 @@ class SourceDriver:
         with connection.cursor() as cursor:
             cursor.execute(
                 f"SELECT w.*, extract(epoch FROM w.scheduled_for - clock_timestamp()) AS waits FROM {self.source} w"
-                f" WHERE %s OR w.{self.key} = ANY (%s) ORDER BY w.position",
-                [not work_ids, list(work_ids)],
+                f" WHERE w.{self.key} = ANY (%s) ORDER BY w.position",
+                [list(work_ids) or list_message_ids(self.source)],
             )
             names = [column.name for column in cursor.description]
             return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
@@ -124,17 +124,11 @@ class SourceDriver:
 
     def make_all_due(self) -> None:
         """Make every waiting message due."""
-        self._execute(
-            f"UPDATE {self.source} SET scheduled_for = now() - interval '1 second' WHERE scheduled_for > now()"
-        )
-        self._execute("UPDATE wh_streams SET due_at = now() - interval '1 second' WHERE due_at > now()")
+        make_messages_due(self.source)
 
     def expire_leases(self) -> None:
         """Expire every lease."""
-        for table in (self.source, "wh_streams"):
-            self._execute(
-                f"UPDATE {table} SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL"
-            )
+        expire_message_leases(self.source)
 
     def _execute(self, statement: str, *arguments: Any) -> None:
         with connection.cursor() as cursor:

@@ -20,6 +20,7 @@ from queues.core.sources import INBOX, SOURCES
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.scheduling import scan
+from tests.support.unrelated import own
 
 MINUTE = timedelta(minutes=1)
 
@@ -37,7 +38,7 @@ def pass_time(duration: timedelta) -> None:
         }
         if model is DeadLetter:
             values["origin"] = RawSQL(_ORIGIN_SQL, [duration], JSONField())
-        model.objects.update(**values)
+        own(model).update(**values)
 
 
 def settle() -> None:

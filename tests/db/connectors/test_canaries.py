@@ -30,8 +30,9 @@ from tests.support.html import select
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
 from tests.support.runs import item_counts, reason_counts, start_and_dispatch, start_run
 from tests.support.shell import run as run_command
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 MAY_NOT_RETURN = [{"code": "may_not_return", "text": "A second failure is discarded."}]
 
@@ -43,7 +44,7 @@ def advance():
 
 
 def observe(connector):
-    RecoveryItem.objects.update(ended_at=F("ended_at") - timedelta(minutes=3))
+    own(RecoveryItem).update(ended_at=F("ended_at") - timedelta(minutes=3))
     run_import(connector)
     advance()
 
@@ -64,7 +65,7 @@ def test_canaries_that_return_as_other_letters_stop_the_run(memory, operator, ch
     observe(memory)
 
     assert reason_counts(run_id) == {"other_letter": 2, "run_stopped": 2}
-    assert DeadLetter.objects.count() == 6
+    assert own(DeadLetter).count() == 6
 
 
 def test_other_letter_is_linked_and_no_policy_sends_it(memory, operator, client):
@@ -87,7 +88,7 @@ def test_token_of_another_source_does_not_count_against_its_run(operator):
 
     RemoteWorker("shipping").fail(token=recovery["token"])
 
-    assert RecoveryItem.objects.get().state == "sent"
+    assert own(RecoveryItem).get().state == "sent"
 
 
 @pytest.mark.parametrize("order", list(permutations(range(3))))
@@ -102,7 +103,18 @@ def test_failed_child_counts_against_the_run_but_its_parent_is_recovered(operato
 
     parent = DeadLetter.objects.get(message_type="billing.charge")
     assert (parent.recovery_status, get_codes(parent)) == (RECOVERED, set())
-    assert RecoveryItem.objects.values_list("state", "reason").get() == ("failed_differently", "other_letter")
+    assert own(RecoveryItem).values_list("state", "reason").get() == ("failed_differently", "other_letter")
+
+
+def test_failed_child_counts_only_against_the_item_of_its_parent(memory, operator):
+    for _ in range(3):
+        memory.add()
+    run_id = start_run(operator)
+    advance()
+
+    memory.fail_again(memory.redelivered[0], body=b"child")
+
+    assert item_counts(run_id) == {"failed_differently": 1, "redelivered": 2}
 
 
 @pytest.fixture
@@ -122,7 +134,7 @@ def test_silent_canary_that_may_not_return_pauses_the_run_until_it_is_resumed(me
     services.resume(user=operator, run_id=marked_run)
     observe(memory)
 
-    run = RecoveryRun.objects.get()
+    run = own(RecoveryRun).get()
     assert (run.state, run.pause_reason, len(memory.redelivered)) == ("paused", "canary_may_not_return", 1)
     assert OperatorAction.objects.filter(action="run_pause_canary", run_id=run.pk).count() == 1
     assert [each.detail for each in find_stopped_runs(rule, timezone.now())] == [run.pause_message]
@@ -131,7 +143,7 @@ def test_silent_canary_that_may_not_return_pauses_the_run_until_it_is_resumed(me
         assert run.pause_message.lower() in client.get(url).content.decode().lower()
 
     services.resume(user=operator, run_id=marked_run)
-    assert not RecoveryRun.objects.get().pause_reason
+    assert not own(RecoveryRun).get().pause_reason
     advance()
     assert item_counts(marked_run) == {"redelivered": 3}
 
@@ -140,7 +152,7 @@ def test_ending_the_observation_does_not_pass_a_canary_that_may_not_return(opera
     services.end_wait(user=operator, run_id=marked_run)
     advance()
 
-    assert RecoveryRun.objects.get().state == "paused"
+    assert own(RecoveryRun).get().state == "paused"
 
 
 def test_receipt_passes_a_canary_that_may_not_return(memory, marked_run):
@@ -162,7 +174,7 @@ def test_resuming_does_not_pass_a_canary_that_has_failed_during_the_pause(memory
 
 def test_command_stops_waiting_when_the_run_pauses_itself(memory, monkeypatch):
     memory.add(), memory.add()
-    DeadLetter.objects.update(warnings=MAY_NOT_RETURN)
+    own(DeadLetter).update(warnings=MAY_NOT_RETURN)
     steps = [advance, lambda: observe(memory)]
     monkeypatch.setattr(wait.time, "sleep", lambda _seconds: steps.pop(0)())
 
@@ -176,7 +188,7 @@ def test_command_stops_waiting_when_the_run_pauses_itself(memory, monkeypatch):
 def start_remote_run(user, count, **plan):
     worker = RemoteWorker()
     worker.send(*(failure(id=f"task-{number}", body=f"[{number}]") for number in range(count)))
-    start_run(user, Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True))), Plan(**plan))
+    start_run(user, Letters(ids=list(own(DeadLetter).values_list("pk", flat=True))), Plan(**plan))
     dispatch_runs(AMPLE_SECONDS)
     return worker
 
@@ -192,12 +204,12 @@ def lose_claims():
 
 def test_run_continues_after_a_worker_is_lost_with_its_claims(operator):
     worker = start_remote_run(operator, 7, canary=3, stop_failures=2)
-    run_id = RecoveryRun.objects.get().pk
+    run_id = own(RecoveryRun).get().pk
 
     first, second, _ = lose_claims()
 
     assert item_counts(run_id) == {"timed_out": 3, "sent": 3, "waiting": 1}
-    assert DeadLetter.objects.filter(recovery_status=HELD, hold_reason="no_outcome").count() == 3
+    assert own(DeadLetter).filter(recovery_status=HELD, hold_reason="no_outcome").count() == 3
     worker.send(receipt(first["token"]), failure(id=second["id"], token=second["token"]))
     assert item_counts(run_id) == {"recovered": 1, "failed_again": 1, "timed_out": 1, "sent": 3, "waiting": 1}
 
@@ -211,7 +223,7 @@ def test_run_stops_if_it_only_loses_claims(operator, has_outcome, stop_reason):
 
     lose_claims()
 
-    assert RecoveryRun.objects.get().stop_reason == stop_reason
+    assert own(RecoveryRun).get().stop_reason == stop_reason
 
 
 def test_unconfirmed_publish_fails_the_canary(operator):
@@ -221,18 +233,18 @@ def test_unconfirmed_publish_fails_the_canary(operator):
 
     lose_claims()
 
-    assert RecoveryRun.objects.get().stop_reason == "canary_failed"
+    assert own(RecoveryRun).get().stop_reason == "canary_failed"
 
 
 def test_lost_drainer_does_not_fail_the_canary(memory, operator):
     memory.add(), memory.add()
     run_id = start_and_dispatch(operator, Plan(canary=1))
-    OutboxMessage.objects.update(attempts=1, failure_reason=FailureReason.LEASE_EXPIRED)
+    own(OutboxMessage).update(attempts=1, failure_reason=FailureReason.LEASE_EXPIRED)
 
     advance()
 
     assert item_counts(run_id) == {"timed_out": 1, "sent": 1}
-    assert DeadLetter.objects.get(recovery_status=HELD).hold_reason == "no_outcome"
+    assert own(DeadLetter).get(recovery_status=HELD).hold_reason == "no_outcome"
 
 
 def test_cancelling_does_not_take_back_a_recovery_whose_claim_was_lost(operator):
@@ -241,13 +253,13 @@ def test_cancelling_does_not_take_back_a_recovery_whose_claim_was_lost(operator)
     (published,) = worker.claim()
     pass_time(120)
 
-    assert not cancel_recoveries(DeadLetter.objects.all()).withdrawn
+    assert not cancel_recoveries(own(DeadLetter)).withdrawn
     timeouts.sweep()
 
-    assert DeadLetter.objects.values_list("hold_reason", "next_recovery_at").get() == ("no_outcome", None)
+    assert own(DeadLetter).values_list("hold_reason", "next_recovery_at").get() == ("no_outcome", None)
     assert RemoteWorker().claim() == []
     worker.send(receipt(published["token"]))
-    assert DeadLetter.objects.get().recovery_status == RECOVERED
+    assert own(DeadLetter).get().recovery_status == RECOVERED
 
 
 @pytest.mark.parametrize(("ending", "state"), [("receipt", "running"), ("timeout", "paused"), ("lost claim", "paused")])
@@ -258,7 +270,7 @@ def test_other_letters_do_not_pass_for_a_canary_that_may_not_return(operator, en
     run_id = start_run(operator, Letters(ids=ids), Plan(canary=1, stop_share=0.9))
     dispatch_runs(AMPLE_SECONDS)
     (marked,) = worker.claim()
-    RecoveryItem.objects.update(sent_at=F("sent_at") - timedelta(seconds=40))
+    own(RecoveryItem).update(sent_at=F("sent_at") - timedelta(seconds=40))
     dispatch_runs(AMPLE_SECONDS)
     (extra,) = worker.claim()
     worker.send(acknowledgement(extra), receipt(extra["token"]))
@@ -269,7 +281,7 @@ def test_other_letters_do_not_pass_for_a_canary_that_may_not_return(operator, en
         worker.send(acknowledgement(marked), receipt(marked["token"]))
     elif ending == "timeout":
         worker.send(acknowledgement(marked))
-        RecoveryItem.objects.filter(state="sent").update(deadline_at=timezone.now() - timedelta(hours=1))
+        own(RecoveryItem).filter(state="sent").update(deadline_at=timezone.now() - timedelta(hours=1))
     lose_claims()
 
-    assert RecoveryRun.objects.values_list("state", "has_passed_canary").get() == (state, ending == "receipt")
+    assert own(RecoveryRun).values_list("state", "has_passed_canary").get() == (state, ending == "receipt")

@@ -33,7 +33,10 @@ from queues.hooks import subscribe
 from tests.support import shell
 from tests.support.connectors import MemoryConnector, build_message, configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
+from tests.support.unrelated import own
 from tests.support.waiting import automate_imports
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 
 def get_subjects(letter):
@@ -47,16 +50,16 @@ def test_imported_letters_are_grouped_and_counted(memory):
     run_import(memory)
     update_groups()
 
-    assert FailureGroup.objects.get().open_letters == 2
-    assert list(SourceCount.objects.values_list("source_table", "n")) == [("memory", 2)]
-    assert SubjectCount.objects.get().n == 2
+    assert own(FailureGroup).get().open_letters == 2
+    assert list(SourceCount.objects.filter(source_table="memory").values_list("source_table", "n")) == [("memory", 2)]
+    assert SubjectCount.objects.exclude(type="unrelated").get().n == 2
     assert ConnectorState.objects.get().imported_count == 2
 
 
 def test_identical_messages_without_an_identity_get_a_letter_each(memory):
     store_messages(memory, [build_message()] * 3)
 
-    assert DeadLetter.objects.count() == 3
+    assert own(DeadLetter).count() == 3
 
 
 def test_repeated_import_changes_nothing(memory):
@@ -65,14 +68,14 @@ def test_repeated_import_changes_nothing(memory):
     results = store_messages(memory, [message, message]) + store_messages(memory, [message])
 
     assert [result.outcome for result in results] == ["created", "duplicate", "duplicate"]
-    assert DeadLetter.objects.get().occurrence_count == 1
+    assert own(DeadLetter).get().occurrence_count == 1
 
 
 @pytest.mark.parametrize("difference", [{"failure_id": "2"}, {"is_first_fetch": True}])
 def test_another_failure_with_the_same_identity_reopens_the_letter(memory, difference):
     store_messages(memory, [build_message(identity="a"), build_message(identity="a", **difference)])
 
-    assert DeadLetter.objects.get().occurrences.count() == 2
+    assert own(DeadLetter).get().occurrences.count() == 2
 
 
 def test_reused_identity_does_not_discard_a_different_body(memory):
@@ -81,7 +84,7 @@ def test_reused_identity_does_not_discard_a_different_body(memory):
     store_messages(memory, messages)
     store_messages(memory, messages)
 
-    assert sorted(bytes(letter.envelope_raw) for letter in DeadLetter.objects.all()) == [b"1", b"2", b"3"]
+    assert sorted(bytes(letter.envelope_raw) for letter in own(DeadLetter)) == [b"1", b"2", b"3"]
 
 
 @pytest.mark.parametrize("field", ["type", "destination"])
@@ -93,7 +96,7 @@ def test_reused_identity_does_not_discard_a_different_type_or_destination(memory
     results = store_messages(memory, messages) + store_messages(memory, messages)
 
     assert [result.outcome for result in results] == ["created"] * 3 + ["duplicate"] * 3
-    assert DeadLetter.objects.count() == 3
+    assert own(DeadLetter).count() == 3
 
 
 def test_identity_that_is_a_uuid_becomes_the_message_id(memory):
@@ -118,7 +121,7 @@ def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, oper
     memory.fail_again(memory.redelivered[0], **difference)
 
     letter.refresh_from_db()
-    assert (DeadLetter.objects.count(), letter.occurrence_count) == (2, 1)
+    assert (own(DeadLetter).count(), letter.occurrence_count) == (2, 1)
 
 
 def test_success_without_a_token_adds_one_warning_and_cancels_the_automatic_retry(memory):
@@ -177,8 +180,8 @@ def test_message_that_cannot_be_stored_is_kept_and_does_not_block_the_others(mem
     for _ in range(2):
         store_batch(memory, Batch(messages=[build_message(identity="b"), message, build_message(identity="c")]))
 
-    assert DeadLetter.objects.exclude(destination=None).count() == 2
-    parts = DeadLetter.objects.filter(destination=None).order_by("pk").values_list("envelope_raw", flat=True)
+    assert own(DeadLetter).exclude(destination=None).count() == 2
+    parts = own(DeadLetter).filter(destination=None).order_by("pk").values_list("envelope_raw", flat=True)
     line, _, body = b"".join(parts).partition(b"\n")
     assert (json.loads(line)["headers"], body) == (message.headers, message.body)
 
@@ -191,7 +194,7 @@ def test_database_error_that_the_message_did_not_cause_leaves_it_in_the_source(m
     with pytest.raises(ConnectorError):
         run_import(memory)
 
-    assert (len(memory.failed), DeadLetter.objects.count()) == (1, 0)
+    assert (len(memory.failed), own(DeadLetter).count()) == (1, 0)
 
 
 def test_odd_headers_return_exactly_or_the_letter_has_a_warning(memory, operator, client):
@@ -251,7 +254,7 @@ def test_import_stops_at_its_time_limit(memory):
     memory.failed += [build_message()] * 2
 
     assert run_import(memory, seconds=0).has_more
-    assert len(memory.failed) == DeadLetter.objects.count() == 1
+    assert len(memory.failed) == own(DeadLetter).count() == 1
 
 
 def test_second_import_is_refused_without_marking_the_source_as_failing(memory):
@@ -277,7 +280,7 @@ def test_import_that_lost_its_lease_stores_its_batch_but_does_not_move_the_curso
     with pytest.raises(ImportRunning):
         run_import(memory)
 
-    assert (get_cursor(memory), DeadLetter.objects.count()) == (2, 1)
+    assert (get_cursor(memory), own(DeadLetter).count()) == (2, 1)
 
 
 def test_hosts_import_at_the_same_time_if_the_connector_allows_it(memory):
@@ -286,7 +289,7 @@ def test_hosts_import_at_the_same_time_if_the_connector_allows_it(memory):
 
     run_import(memory, seconds=0, on_progress=lambda _: run_import(memory))
 
-    assert DeadLetter.objects.count() == 2
+    assert own(DeadLetter).count() == 2
 
 
 def test_subject_rules_read_the_body_headers_and_variables(db, settings):
@@ -315,7 +318,7 @@ def test_subject_rules_apply_to_inbox_messages(db, settings, handlers):
     send("test.N", {"id": 7}, headers={"tenant": "acme"})
     drain()
 
-    assert get_subjects(DeadLetter.objects.get()) == [("order", "7"), ("tenant", "acme")]
+    assert get_subjects(own(DeadLetter).get()) == [("order", "7"), ("tenant", "acme")]
 
 
 @pytest.mark.parametrize("rule", [{"subject": "order"}, {"subject": "order", "id": "body.["}, "body.id"])

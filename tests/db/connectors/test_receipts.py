@@ -28,13 +28,18 @@ from deadletters.triage.letters import services
 from deadletters.triage.letters.services.edit import edit_payload
 from queues import publish
 from queues.core.exceptions import PublishUnconfirmed
+from queues.core.sources import OUTBOX, Queue
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Destination, OutboxMessage
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.claims import claim_messages
 from tests.support.connectors import WEBHOOK_CONFIG, MemoryConnector, build_message, recover_and_drain
 from tests.support.draining import drain
 from tests.support.runs import SINGLE_BATCH, OrderHandler, dead_letter_messages, item_counts, reason_counts, start_run
+from tests.support.unrelated import own
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 OPEN, HELD, RECOVERED = RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERED
 WITH_HELD = replace(SINGLE_BATCH, include_held=True)
@@ -64,19 +69,19 @@ def send_in_run(connector, user):
 
 
 def time_out():
-    RecoveryToken.objects.update(sent_at=F("sent_at") - OUTCOME_TIMEOUT)
-    RecoveryItem.objects.filter(state="sent").update(deadline_at=Now() - timedelta(hours=1))
+    own(RecoveryToken).update(sent_at=F("sent_at") - OUTCOME_TIMEOUT)
+    own(RecoveryItem).filter(state="sent").update(deadline_at=Now() - timedelta(hours=1))
     timeouts.sweep()
 
 
 def get_state():
     """Return the status of the only letter, and the number of its warnings."""
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     return letter.recovery_status, len(letter.get_warnings())
 
 
 def get_outcomes():
-    return list(DeadLetter.objects.get().occurrences.order_by("number").values_list("outcome", flat=True))
+    return list(own(DeadLetter).get().occurrences.order_by("number").values_list("outcome", flat=True))
 
 
 def test_token_that_was_never_issued_confirms_nothing(worker, operator):
@@ -109,7 +114,7 @@ def test_token_is_stored_nowhere_else_and_is_masked_in_any_text(worker, operator
 
 
 def list_ids():
-    return list(DeadLetter.objects.values_list("pk", flat=True))
+    return list(own(DeadLetter).values_list("pk", flat=True))
 
 
 @pytest.fixture
@@ -126,7 +131,7 @@ def redeliver(worker, operator, configure):
         drain("wh_outbox")  # There is no route yet.
         configure(ROUTES={name: {"transport": "kombu", "url": "memory://"}})
         with Connection("memory://") as broker, broker.SimpleQueue(name) as queue:
-            letter = recover_and_drain(DeadLetter.objects.get(), operator)
+            letter = recover_and_drain(own(DeadLetter).get(), operator)
             return letter, queue.get_nowait().headers[TOKEN_HEADER]
 
     return run
@@ -170,8 +175,8 @@ def test_inbox_letter_gets_no_token(operator, handlers):
     OrderHandler()
     dead_letter_messages(1)
 
-    assert services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator).is_sent
-    assert not RecoveryToken.objects.exists()
+    assert services.recover(dead_letter_id=own(DeadLetter).get().pk, user=operator).is_sent
+    assert not own(RecoveryToken).exists()
 
 
 def test_one_consumer_of_an_outbox_message_does_not_hide_the_failure_of_another(redeliver):
@@ -203,7 +208,7 @@ def test_latest_event_decides_in_any_order_of_arrival(worker, operator, events):
         for batch in arrivals * 2:
             store_batch(worker, batch)
 
-    states = {(letter.recovery_status, len(letter.get_warnings())) for letter in DeadLetter.objects.all()}
+    states = {(letter.recovery_status, len(letter.get_warnings())) for letter in own(DeadLetter)}
     assert states == ({(RECOVERED, 0)} if events.endswith("S") else {(OPEN, 1)})
     if events.endswith("S"):
         assert item_counts(run_id) == {"recovered": len(letters)}
@@ -335,6 +340,21 @@ def test_old_copy_withdraws_a_recovery_that_has_not_been_sent(worker, operator):
     assert confirm_recovery(send_in_run(worker, operator)[1]) == letter.pk
 
 
+def test_withdrawal_leaves_the_message_of_an_earlier_recovery(worker, operator):
+    letter = worker.add(identity="a")
+    services.recover(dead_letter_id=letter.pk, user=operator)
+    # Another copy fails while a drainer has the first recovery, so that this recovery cannot be withdrawn.
+    (earlier,), lease = claim_messages(Queue(OUTBOX))
+    worker.add(identity="a", failure_id="2")
+    lease.release_all()
+    assert services.recover(dead_letter_id=letter.pk, user=operator, acknowledge_warnings=True).is_sent
+
+    result = services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+
+    assert result.cancellation.as_json() == {"withdrawn": 1, "too_late": 0}
+    assert own(OutboxMessage).get().pk == earlier.message_id
+
+
 @pytest.mark.parametrize(("events", "arrivals"), [("SF", "SF"), ("SF", "FS"), ("FS", "FS")])
 def test_receipt_does_not_hide_a_later_failure_without_a_token(worker, operator, events, arrivals):
     worker.add(identity="a")
@@ -369,7 +389,7 @@ def test_unconfirmed_publish_is_not_repeated(worker, operator, is_receipt_early)
 
     worker.redeliver = redeliver
     letter = recover_and_drain(worker.add(), operator)
-    OutboxMessage.objects.update(scheduled_for=Now())
+    own(OutboxMessage).update(scheduled_for=Now())
     Destination.objects.all().delete()
     drain("wh_outbox")
 

@@ -29,6 +29,9 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.draining import drain
 from tests.support.runs import ALL_LETTERS, item_counts, reason_counts, start_run
+from tests.support.unrelated import own
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 CANARY = Plan(canary=1, ramp=0)
 HEADERS = {
@@ -51,7 +54,7 @@ def advance_runs():
 
 
 def age_items(**span):
-    RecoveryItem.objects.update(ended_at=F("ended_at") - timedelta(**span))
+    own(RecoveryItem).update(ended_at=F("ended_at") - timedelta(**span))
 
 
 @pytest.mark.parametrize("body", [b'{"z": 1,  "a": 2}', b"\xff\x00", b""])
@@ -99,7 +102,7 @@ def test_returning_message_reopens_its_letter_once(memory, operator, fields, out
     memory.fail_again(memory.redelivered[0], **fields)
     memory.fail_again(memory.redelivered[0], **fields)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.recovery_status, get_outcomes(letter)) == (RecoveryStatus.PENDING, [outcome, None])
     assert json.loads(letter.metadata)["headers"] == {"a": 1}
 
@@ -109,7 +112,7 @@ def test_outcome_that_overtakes_the_outbox_is_kept(memory, operator, has_failed,
     memory.redeliver = memory.fail_again if has_failed else lambda message: confirm_recovery(message.token)
 
     assert recover_and_drain(memory.add(), operator).recovery_status == status
-    assert not OutboxMessage.objects.exists()
+    assert not own(OutboxMessage).exists()
 
 
 def test_letter_without_a_destination_says_why_it_cannot_be_recovered(memory, operator):
@@ -159,7 +162,7 @@ def test_redelivery_waits_while_the_source_is_unavailable(memory, operator):
     memory.error = NotReady("connection refused")
 
     assert recover_and_drain(memory.add(), operator).recovery_status == RecoveryStatus.RECOVERING
-    assert OutboxMessage.objects.get().destination == "connector:memory"
+    assert own(OutboxMessage).get().destination == "connector:memory"
 
 
 def edit_payload(letter, user, text):
@@ -175,7 +178,7 @@ def test_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory, le
     memory.fail_again(message)
 
     assert (json.loads(message.body), message.is_edited) == ({"order_id": 43}, True)
-    assert DeadLetter.objects.get().occurrence_count == 2
+    assert own(DeadLetter).get().occurrence_count == 2
 
 
 def test_payload_cannot_be_edited_if_its_connector_could_not_send_it(memory, lead):
@@ -188,10 +191,10 @@ def test_payload_cannot_be_edited_if_its_connector_could_not_send_it(memory, lea
 def test_with_receipts_a_letter_recovers_until_its_receipt_times_out(db, settings, operator):
     memory = configure_memory_connector(settings, {"RECEIPTS": True})
     letter = recover_and_drain(memory.add(), operator)
-    DeadLetter.objects.update(last_recovery_at=F("last_recovery_at") - timedelta(hours=2))
+    own(DeadLetter).update(last_recovery_at=F("last_recovery_at") - timedelta(hours=2))
     assert timeouts.sweep() == 0
 
-    DeadLetter.objects.update(redelivered_at=F("redelivered_at") - timedelta(hours=2))
+    own(DeadLetter).update(redelivered_at=F("redelivered_at") - timedelta(hours=2))
     timeouts.sweep()
 
     letter.refresh_from_db()
@@ -245,7 +248,7 @@ def test_run_stops_if_its_connector_cannot_observe_the_canaries(observed_run):
     age_items(hours=2)
     advance_runs()
 
-    assert RecoveryRun.objects.get().stop_reason == "canary_unobserved"
+    assert own(RecoveryRun).get().stop_reason == "canary_unobserved"
 
 
 def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_receipt(memory, operator, configure):
@@ -256,7 +259,7 @@ def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_rece
     configure(ROUTES={queue_name: {"transport": "kombu", "url": "memory://"}})
 
     with Connection("memory://") as broker, broker.SimpleQueue(queue_name) as queue:
-        letter = recover_and_drain(DeadLetter.objects.get(), operator)
+        letter = recover_and_drain(own(DeadLetter).get(), operator)
         assert letter.recovery_status == RecoveryStatus.REDELIVERED
         first = queue.get_nowait()
 
@@ -264,4 +267,4 @@ def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_rece
         recover_and_drain(letter, operator)
         confirm_recovery(queue.get_nowait().headers[TOKEN_HEADER])
 
-    assert get_outcomes(DeadLetter.objects.get()) == ["failed_differently", "recovered"]
+    assert get_outcomes(own(DeadLetter).get()) == ["failed_differently", "recovered"]

@@ -24,8 +24,9 @@ from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.letters.services import edit, purge_letters
 from queues import Failure, Subject
 from tests.support.connectors import build_message, recover_and_drain
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 ERROR = Failure(message="ValueError: no such order", subjects=(Subject("order", "42"),))
 ORDERS = pytest.mark.parametrize("order", [("worker", "queue"), ("queue", "worker")])
@@ -61,7 +62,7 @@ def test_workers_name_and_parameters_reach_the_letter(order):
     for side in order:
         report(side, imported_from=f"{side}-1", parameters="order_id" if side == "worker" else "")
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert json.loads(letter.metadata)["parameters"] == "order_id"
     assert letter.worker_name == "worker-1"
 
@@ -71,7 +72,7 @@ def test_workers_reason_replaces_that_of_the_broker(order):
     for side in order:
         report(side, reason=SourceReason.TASK_REJECTED if side == "worker" else SourceReason.REJECTED)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert letter.source_reason == letter.occurrences.get().source_reason == "task_rejected"
 
 
@@ -82,7 +83,7 @@ def test_workers_view_reaches_the_letter(order):
         body = b"pickled" if side == "worker" else zlib.compress(b"pickled")
         store_messages(get_connectors()[side], [replace(message, body=body)])
 
-    assert json.loads(DeadLetter.objects.get().envelope)["decoded"] == "[[1]]"
+    assert json.loads(own(DeadLetter).get().envelope)["decoded"] == "[[1]]"
 
 
 @ORDERS
@@ -92,7 +93,7 @@ def test_both_reports_give_one_letter_with_the_workers_error(connectors, order):
         store_messages(connectors[side], [message])
     update_groups()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.source_table, letter.message_type, letter.error_line) == (order[0], "shop.charge", ERROR.message)
     assert (letter.occurrences.get().error_text, letter.subjects.get().id) == (ERROR.text, "42")
     assert bytes(letter.envelope_raw) == messages[order[0]].body
@@ -105,12 +106,12 @@ def test_both_reports_give_one_letter_with_the_workers_error(connectors, order):
 def test_failed_recovery_is_one_more_occurrence(connectors, lead, owner, order):
     for side in sorted(order, key=lambda side: side != owner):
         report(side)
-    letter = recover_and_drain(DeadLetter.objects.get(), lead)
+    letter = recover_and_drain(own(DeadLetter).get(), lead)
 
     for side in order:
         report(side, token=connectors[owner].redelivered[0].token)
 
-    reopened = DeadLetter.objects.get()
+    reopened = own(DeadLetter).get()
     assert (reopened.recovery_status, reopened.error_text) == (RecoveryStatus.PENDING, ERROR.text)
     assert reopened.metadata == letter.metadata
     assert list(letter.occurrences.order_by("number").values_list("outcome", flat=True)) == ["failed_again", None]
@@ -120,32 +121,32 @@ def test_failed_recovery_is_one_more_occurrence(connectors, lead, owner, order):
 def test_late_report_does_not_reopen_a_letter_that_was_recovered_meanwhile(connectors, lead, is_edited):
     late = build_report("queue", failed_at=timezone.now())
     report("worker")
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     if is_edited:
         edit.edit_payload(user=lead, dead_letter_id=letter.pk, text="[[2], {}, {}]", reason="x", row_version=1)
     recover_and_drain(letter, lead)
 
     store_messages(connectors["queue"], [late, late])
 
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.REDELIVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.REDELIVERED
 
 
 def test_rejection_that_reaches_the_broker_after_the_recovery_is_paired_once(lead):
     report("worker", is_rejected=True)
-    recover_and_drain(DeadLetter.objects.get(), lead)
+    recover_and_drain(own(DeadLetter).get(), lead)
 
     for status in (RecoveryStatus.REDELIVERED, RecoveryStatus.PENDING):
         report("queue", failed_at=timezone.now())
-        assert DeadLetter.objects.get().recovery_status == status
+        assert own(DeadLetter).get().recovery_status == status
 
 
 def test_task_that_was_sent_again_is_not_taken_for_a_late_report(lead):
     report("worker")
-    letter = recover_and_drain(DeadLetter.objects.get(), lead)
+    letter = recover_and_drain(own(DeadLetter).get(), lead)
 
     report("queue", failed_at=timezone.now())
 
-    reopened = DeadLetter.objects.get()
+    reopened = own(DeadLetter).get()
     assert (reopened.recovery_status, reopened.metadata) == (RecoveryStatus.PENDING, letter.metadata)
 
 
@@ -154,11 +155,11 @@ def test_task_that_was_sent_again_is_not_taken_for_a_late_report(lead):
 def test_different_tasks_are_never_merged(order, difference):
     report(order[0])
     report(order[1], **difference)
-    assert DeadLetter.objects.count() == 2
+    assert own(DeadLetter).count() == 2
 
     report(order[1])
     report(order[0], **difference)
-    assert list(DeadLetter.objects.values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 2
+    assert list(own(DeadLetter).values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 2
 
 
 def test_protocol_1_task_in_a_queue_with_another_name_is_paired(connectors):
@@ -168,7 +169,7 @@ def test_protocol_1_task_in_a_queue_with_another_name_is_paired(connectors):
     store_messages(connectors["queue"], [build_message(destination="prod-orders", consumer_queue="orders", **fields)])
     store_messages(connectors["worker"], [replace(build_report("worker"), **fields)])
 
-    assert DeadLetter.objects.get().destination == "prod-orders"
+    assert own(DeadLetter).get().destination == "prod-orders"
 
 
 @pytest.mark.parametrize("is_success_first", [False, True])
@@ -178,7 +179,7 @@ def test_success_in_a_worker_warns_on_the_brokers_letter(connectors, is_success_
     for step in reversed(steps) if is_success_first else steps:
         step()
 
-    assert SUCCESS_WARNING.text in DeadLetter.objects.get().get_warnings()
+    assert SUCCESS_WARNING.text in own(DeadLetter).get().get_warnings()
 
 
 @pytest.mark.django_db(transaction=True)
@@ -194,23 +195,23 @@ def test_concurrent_reports_give_one_letter(connectors):
     with ThreadPoolExecutor() as pool:
         list(pool.map(store, connectors))
 
-    assert list(DeadLetter.objects.values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 10
+    assert list(own(DeadLetter).values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 10
 
 
 def test_legal_hold_on_the_group_of_the_brokers_error_outlasts_the_workers_report(lead):
     report("queue")
     update_groups()
-    LegalHold.objects.create(group_id=FailureGroup.objects.get().pk, reason="lawsuit", placed_by="lea")
+    LegalHold.objects.create(group_id=own(FailureGroup).get().pk, reason="lawsuit", placed_by="lea")
 
     report("worker")
 
-    assert purge_letters(user=lead, dead_letter_ids=[DeadLetter.objects.get().pk], reason="x").purged == 0
+    assert purge_letters(user=lead, dead_letter_ids=[own(DeadLetter).get().pk], reason="x").purged == 0
 
 
 def test_argument_stops_being_a_subject_when_the_worker_names_it_as_a_secret():
     SubjectRule.objects.create(subject_type="first", expression="args[0]")
     report("queue", args="hunter2")
-    subjects = DeadLetter.objects.get().subjects.filter(type="first")
+    subjects = own(DeadLetter).get().subjects.filter(type="first")
     assert subjects.exists()
 
     report("worker", args="hunter2", parameters="password")

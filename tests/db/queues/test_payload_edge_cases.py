@@ -28,6 +28,7 @@ from tests.support.roundtrip import (
     send_with_command,
     send_with_python,
 )
+from tests.support.rows import make_messages_due
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
@@ -88,7 +89,7 @@ def test_nul_payloads_do_not_stall_the_inbox():
         send_with_command(text)
 
     for _ in range(3):
-        roundtrip.make_due()
+        make_messages_due("wh_inbox")
         drain()
     assert DeadLetter.objects.count() == 3
     assert not InboxMessage.objects.exists()

@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 import pytest
-from django.db import DatabaseError
+from django.db import DatabaseError, transaction
 from django.utils import timezone
 
 from deadletters.conf import conf
@@ -36,9 +36,10 @@ from tests.support.protocol import acknowledgement
 from tests.support.rows import move_with_sql
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, item_counts
 from tests.support.sources import DESTINATION, QUEUES, create_driver
+from tests.support.unrelated import own
 from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture
@@ -49,13 +50,13 @@ def start_waiting(shop):
     def start():
         shop.payloads.clear()
         run_schedule(after=MINUTE)
-        return RecoveryRun.objects.get()
+        return own(RecoveryRun).get()
 
     return start
 
 
 def count_letters(status):
-    return DeadLetter.objects.filter(recovery_status=status).count()
+    return own(DeadLetter).filter(recovery_status=status).count()
 
 
 def run_for_minutes(minutes):
@@ -65,7 +66,7 @@ def run_for_minutes(minutes):
 
 
 def get_letter_id(payload):
-    return DeadLetter.objects.get(envelope__event_data=payload).pk
+    return own(DeadLetter).get(envelope__event_data=payload).pk
 
 
 def fail_messages(payloads, stream=None):
@@ -85,7 +86,7 @@ def test_run_tries_another_letter_each_minute_and_recovers_all_when_the_error_cl
 
     assert sorted(shop.payloads) == list(range(8))
     assert item_counts(run.pk) == {"recovered": 8}
-    assert RecoveryRun.objects.get().state == RunState.FINISHED
+    assert own(RecoveryRun).get().state == RunState.FINISHED
     assert OperatorAction.objects.filter(run_id=run.pk, action="run_continue").count() == 1
 
 
@@ -95,7 +96,7 @@ def test_gate_closes_if_the_error_returns_after_many_successes(shop, start_waiti
     shop.fix()
     shop.fails = lambda _payload: len(shop.payloads) > 70
     run_for_minutes(1)
-    assert RecoveryRun.objects.get().waiting_since
+    assert own(RecoveryRun).get().waiting_since
 
     shop.fix()
     run_for_minutes(2)
@@ -146,7 +147,7 @@ def test_canary_with_another_error_is_sent_again_unless_that_is_terminal(shop, s
         run_schedule(after=5 * MINUTE)
 
     assert shop.payloads == [0, 0]
-    assert not RecoveryRun.objects.filter(finished_at=None).exists()
+    assert not own(RecoveryRun).filter(finished_at=None).exists()
 
 
 def test_no_canary_is_sent_from_a_held_group(shop, start_waiting):
@@ -158,7 +159,7 @@ def test_no_canary_is_sent_from_a_held_group(shop, start_waiting):
     run_schedule(after=5 * MINUTE)
 
     assert shop.payloads == []
-    assert RecoveryRun.objects.get().state == RunState.FINISHED
+    assert own(RecoveryRun).get().state == RunState.FINISHED
 
 
 def test_operator_can_send_the_next_canary_now(shop, start_waiting, operator):
@@ -189,7 +190,7 @@ def test_policy_keeps_trying_letters_that_an_operator_has_changed(shop, lead, ac
     create_policy()
     fail_messages([1, 2, 3])
     run_for_minutes(1)
-    for letter in DeadLetter.objects.all():
+    for letter in own(DeadLetter):
         if action == "recover":
             recover(dead_letter_id=letter.pk, user=lead)
         elif action == "assign":
@@ -197,7 +198,7 @@ def test_policy_keeps_trying_letters_that_an_operator_has_changed(shop, lead, ac
         else:
             for disposition in (Disposition.HOLD_INDEFINITELY, Disposition.NONE):
                 changes = {"operator_disposition": disposition}
-                change_group(group_id=FailureGroup.objects.get().pk, user=lead, changes=changes)
+                change_group(group_id=own(FailureGroup).get().pk, user=lead, changes=changes)
     settle()
     shop.fix()
 
@@ -227,13 +228,13 @@ def test_each_group_has_a_gate_and_a_merge_loses_no_letter(shop, lead):
     run_for_minutes(1)
     assert len(shop.payloads) == 2
 
-    target, other = FailureGroup.objects.all()
+    target, other = own(FailureGroup)
     merge_groups(target_id=target.pk, merged_ids=[other.pk], user=lead)
     shop.fix()
     run_for_minutes(3)
 
     assert sorted(shop.payloads) == [1, 2, 3, 4]
-    assert not RecoveryRun.objects.filter(finished_at=None).exists()
+    assert not own(RecoveryRun).filter(finished_at=None).exists()
 
 
 def test_day_ends_for_a_letter_that_changes_its_group(shop):
@@ -246,7 +247,7 @@ def test_day_ends_for_a_letter_that_changes_its_group(shop):
 
     run_schedule(after=timedelta(hours=13))
 
-    assert DeadLetter.objects.get().recovery_attempts == 2
+    assert own(DeadLetter).get().recovery_attempts == 2
     assert count_letters(HELD) == 1
 
 
@@ -261,7 +262,7 @@ def test_outbox_and_perspective_open_their_gates(queue, handlers, configure, mon
     run_for_minutes(1)
 
     assert sorted(driver.payloads) == [0, 1, 2]
-    assert RecoveryRun.objects.get().state == RunState.FINISHED
+    assert own(RecoveryRun).get().state == RunState.FINISHED
 
 
 @pytest.mark.parametrize("comes_back", [False, True])
@@ -334,7 +335,7 @@ def test_letter_without_an_outcome_holds_up_no_other():
 def test_database_refuses_an_illegal_change_of_an_item():
     create_run([create_letter()])
 
-    with pytest.raises(DatabaseError, match="from waiting to timed_out"):
-        RecoveryItem.objects.update(
+    with pytest.raises(DatabaseError, match="from waiting to timed_out"), transaction.atomic():
+        own(RecoveryItem).update(
             state=ItemState.TIMED_OUT, ended_at=timezone.now(), sent_at=timezone.now(), deadline_at=timezone.now()
         )

@@ -28,12 +28,13 @@ from tests.support.runs import (
     start_run,
 )
 from tests.support.triage import while_claimed
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("unrelated_rows")]
 
 
 def get_item():
-    return RecoveryItem.objects.get()
+    return own(RecoveryItem).get()
 
 
 @pytest.mark.parametrize("outcome", ["recovered", "failed_again"])
@@ -42,13 +43,13 @@ def test_outcome_is_recorded_for_a_deleted_letter(shop, operator, sql, outcome):
     shop.fix(*([0] if outcome == "failed_again" else []))
     run_id = start_and_dispatch(operator)
     letter_id = get_item().dead_letter_id
-    sql("DELETE FROM deadletters_occurrences")
-    sql("DELETE FROM wh_dead_letters")
+    sql(f"DELETE FROM deadletters_occurrences WHERE {is_own('deadletters_occurrences')}")
+    sql(f"DELETE FROM wh_dead_letters WHERE {is_own('wh_dead_letters')}")
 
     drain_inbox()
 
     assert item_counts(run_id) == {outcome: 1}
-    assert list(DeadLetter.objects.values_list("pk", flat=True)) == ([] if outcome == "recovered" else [letter_id])
+    assert list(own(DeadLetter).values_list("pk", flat=True)) == ([] if outcome == "recovered" else [letter_id])
 
 
 def test_retry_is_not_an_outcome(handlers, operator):
@@ -63,9 +64,9 @@ def test_retry_is_not_an_outcome(handlers, operator):
     run_id = start_and_dispatch(operator)
     drain_inbox()
     assert item_counts(run_id) == {"sent": 1}
-    assert Occurrence.objects.get().outcome is None
+    assert own(Occurrence).get().outcome is None
 
-    InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
+    own(InboxMessage).update(scheduled_for="2000-01-01T00:00Z")
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1}
 
@@ -82,15 +83,15 @@ def test_retry_is_not_an_outcome(handlers, operator):
 def test_disposition_set_in_flight_does_not_change_the_outcome(shop, operator, disposition, status):
     dead_letter_messages(1)
     run_id = start_and_dispatch(operator)
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     with while_claimed():
         change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": disposition})
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERING
 
     drain_inbox()
 
     assert item_counts(run_id) == {"failed_again": 1}
-    assert DeadLetter.objects.get().recovery_status == status
+    assert own(DeadLetter).get().recovery_status == status
 
 
 def test_success_overrides_giving_up(shop, operator):
@@ -99,14 +100,14 @@ def test_success_overrides_giving_up(shop, operator):
     run_id = start_and_dispatch(operator)
     with while_claimed():
         change_letter(
-            dead_letter_id=DeadLetter.objects.get().pk,
+            dead_letter_id=own(DeadLetter).get().pk,
             user=operator,
             changes={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED},
         )
 
     drain_inbox()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.recovery_status, letter.operator_disposition) == (3, 3)
     assert item_counts(run_id) == {"recovered": 1}
 
@@ -114,9 +115,9 @@ def test_success_overrides_giving_up(shop, operator):
 def test_manual_move_is_failed_differently(shop, operator):
     dead_letter_messages(1)
     run_id = start_and_dispatch(operator)
-    move_with_sql(get_item().dead_letter_id and InboxMessage.objects.get().pk)
+    move_with_sql(get_item().dead_letter_id and own(InboxMessage).get().pk)
     assert item_counts(run_id) == {"failed_differently": 1}
-    assert DeadLetter.objects.get().occurrence_count == 2
+    assert own(DeadLetter).get().occurrence_count == 2
 
 
 def test_different_cause_is_failed_differently(handlers, operator):
@@ -140,7 +141,7 @@ def test_missing_handler_is_failed_differently(shop, handlers, operator, sql, co
     sql("DELETE FROM wh_service_instances")
     drain_inbox()
     assert item_counts(run_id) == {"failed_differently": 1}
-    assert DeadLetter.objects.get().cause == "no_handler"
+    assert own(DeadLetter).get().cause == "no_handler"
 
 
 def test_exceeding_the_delay_cap_is_an_outcome(handlers, operator):
@@ -154,9 +155,9 @@ def test_exceeding_the_delay_cap_is_an_outcome(handlers, operator):
     run_id = start_and_dispatch(operator)
     for _ in range(3):
         drain_inbox()
-        InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
+        own(InboxMessage).update(scheduled_for="2000-01-01T00:00Z")
     assert item_counts(run_id) == {"failed_differently": 1}
-    assert DeadLetter.objects.get().cause == "delay_cap"
+    assert own(DeadLetter).get().cause == "delay_cap"
 
 
 def test_delayed_item_does_not_time_out(handlers, operator, sql):
@@ -171,12 +172,18 @@ def test_delayed_item_does_not_time_out(handlers, operator, sql):
     run_id = start_and_dispatch(operator)
     drain_inbox()
     assert timeouts.sweep() == 0
-    sql("UPDATE deadletters_recovery_items SET sent_at = sent_at - interval '2 hours'")
-    sql("UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '2 hours'")
+    sql(
+        "UPDATE deadletters_recovery_items SET sent_at = sent_at - interval '2 hours'"
+        f" WHERE {is_own('deadletters_recovery_items')}"
+    )
+    sql(
+        "UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '2 hours'"
+        f" WHERE {is_own('wh_dead_letters')}"
+    )
     assert timeouts.sweep() == 0
     assert item_counts(run_id) == {"sent": 1}
 
-    sql("UPDATE wh_inbox SET scheduled_for = now()")
+    sql(f"UPDATE wh_inbox SET scheduled_for = now() WHERE {is_own('wh_inbox')}")
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1}
     assert get_item().delayed_until is None
@@ -207,9 +214,9 @@ def test_already_applied_event_is_skipped(handlers, operator, sql):
     subscribe()
     append_event("s", "test.Happened", 1)
     drain("wh_perspective_events")
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     event_id = UUID(json.loads(letter.source_row)["event_id"])
-    PerspectiveCursor.objects.update_or_create(
+    own(PerspectiveCursor).update_or_create(
         perspective_name="totals", stream_id=letter.stream_id, defaults={"last_event_id": event_id, "version": 1}
     )
     fails.clear()
@@ -220,4 +227,4 @@ def test_already_applied_event_is_skipped(handlers, operator, sql):
 
     assert item_counts(run_id) == {"skipped": 1}
     assert get_item().reason == ALREADY_APPLIED.reason
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.HELD

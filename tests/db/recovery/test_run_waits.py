@@ -23,6 +23,7 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.draining import drain
 from tests.support.factories import create_user
+from tests.support.rows import make_messages_due
 from tests.support.runs import (
     ALL_LETTERS,
     dead_letter_messages,
@@ -32,8 +33,9 @@ from tests.support.runs import (
     run_to_completion,
     start_and_dispatch,
 )
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture
@@ -50,17 +52,17 @@ def start(shop, operator):
 
 def lose(count=None):
     """Keep queued messages from running until `find_lost` is called."""
-    due = InboxMessage.objects.filter(scheduled_for__lte=timezone.now()).values("pk")[:count]
+    due = own(InboxMessage).filter(scheduled_for__lte=timezone.now()).values("pk")[:count]
     InboxMessage.objects.filter(pk__in=due).update(scheduled_for=timezone.now() + timedelta(days=1))
 
 
-def find_lost(sql):
-    sql("UPDATE wh_inbox SET scheduled_for = now(); UPDATE wh_streams SET due_at = now()")
+def find_lost():
+    make_messages_due("wh_inbox")
     drain_inbox()
 
 
 def pass_time(seconds):
-    RecoveryItem.objects.update(sent_at=F("sent_at") - timedelta(seconds=seconds))
+    own(RecoveryItem).update(sent_at=F("sent_at") - timedelta(seconds=seconds))
     dispatch_runs(AMPLE_SECONDS)
 
 
@@ -83,7 +85,7 @@ def test_letters_pass_two_that_are_lost_and_the_run_names_them(start):
     advance(3)
 
     assert item_counts(run_id) == {"recovered": 38, "sent": 2}
-    wait, lost = get_wait(runs.get_run(run_id)), RecoveryItem.objects.filter(state=ItemState.SENT)
+    wait, lost = get_wait(runs.get_run(run_id)), own(RecoveryItem).filter(state=ItemState.SENT)
     assert (wait.kind, wait.count) == ("outcomes", 2)
     assert set(wait.letter_ids) == {item.dead_letter_id for item in lost}
     assert {(wait.since, wait.until)} == {(item.sent_at, item.deadline_at) for item in lost}
@@ -115,7 +117,7 @@ def test_lost_canaries_are_replaced(start, canary, lost):
     advance(5)
 
     assert item_counts(run_id) == {"recovered": 15 - lost, "sent": lost}
-    assert RecoveryItem.objects.filter(is_canary=True, state=ItemState.RECOVERED).count() == canary
+    assert own(RecoveryItem).filter(is_canary=True, state=ItemState.RECOVERED).count() == canary
 
 
 def test_silent_consumer_gets_extra_letters_at_doubling_intervals_up_to_the_in_flight_limit(start):
@@ -151,7 +153,7 @@ def test_opening_a_gate_shrinks_the_window_and_forgets_failures(start, shop):
     assert item_counts(run_id) == {"recovered": 2, "failed_again": 8, "sent": 2, "waiting": 8}
 
 
-def test_ended_wait_is_no_failure_and_late_outcomes_count(start, shop, operator, sql):
+def test_ended_wait_is_no_failure_and_late_outcomes_count(start, shop, operator):
     run_id = start(6, Plan(canary=0, in_flight=3, stop_failures=1))
     lose()
 
@@ -162,7 +164,7 @@ def test_ended_wait_is_no_failure_and_late_outcomes_count(start, shop, operator,
     entry = OperatorAction.objects.get(action="run_end_wait", run_id=run_id, reason="the worker was killed")
     assert entry.after == {"wait": "outcomes", "letters": 3}
     shop.fails = lambda payload: payload == 0
-    find_lost(sql)
+    find_lost()
     assert item_counts(run_id) == {"recovered": 5, "failed_again": 1}
     assert sorted(shop.payloads) == list(range(6))
 
@@ -199,7 +201,7 @@ def test_letter_without_a_receipt_is_held_with_a_warning_until_the_receipt_arriv
     assert (letter.recovery_status, reason_counts(run_id)) == (RecoveryStatus.HELD, {"wait_ended": 1})
     assert sql("SELECT deadletters_get_warnings(%s) AS warnings", letter.pk)[0]["warnings"]
     confirm_recovery(memory.redelivered[0].token)
-    assert (DeadLetter.objects.get().recovery_status, item_counts(run_id)) == (
+    assert (own(DeadLetter).get().recovery_status, item_counts(run_id)) == (
         RecoveryStatus.RECOVERED,
         {"recovered": 1},
     )
@@ -211,7 +213,7 @@ def test_observation_of_unconfirmed_canaries_can_be_ended(settings, operator, mi
     memory.add(), memory.add()
     run_id = start_and_dispatch(operator, Plan(canary=1))
     drain("wh_outbox")
-    RecoveryItem.objects.update(ended_at=F("ended_at") - timedelta(minutes=minutes))
+    own(RecoveryItem).update(ended_at=F("ended_at") - timedelta(minutes=minutes))
     assert get_kind(run_id) == kind
 
     services.end_wait(user=operator, run_id=run_id)

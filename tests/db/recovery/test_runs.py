@@ -35,8 +35,9 @@ from tests.support.runs import (
     start_run,
 )
 from tests.support.triage import while_claimed
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("unrelated_rows")]
 
 
 def test_every_letter_gets_an_outcome(shop, operator):
@@ -48,7 +49,7 @@ def test_every_letter_gets_an_outcome(shop, operator):
 
     assert run.state == RunState.FINISHED
     assert item_counts(run_id) == {"recovered": 18, "failed_again": 2}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == 18
+    assert own(DeadLetter).filter(recovery_status=RecoveryStatus.RECOVERED).count() == 18
     assert run.snapshot_size == 20
 
 
@@ -69,9 +70,7 @@ def test_broken_handler_gets_each_letter_once(shop, operator):
 
     assert item_counts(run_id) == {"failed_again": 20}
     assert (
-        DeadLetter.objects.filter(
-            recovery_status=RecoveryStatus.PENDING, occurrence_count=2, recoveries_total=1
-        ).count()
+        own(DeadLetter).filter(recovery_status=RecoveryStatus.PENDING, occurrence_count=2, recoveries_total=1).count()
         == 20
     )
 
@@ -87,7 +86,7 @@ def test_new_matches_are_counted_but_not_sent(shop, operator):
 
     assert item_counts(run_id) == {"recovered": 5}
     assert runs.count_new_matches(runs.get_run(run_id)) == 2
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 2
+    assert own(DeadLetter).filter(recovery_status=RecoveryStatus.PENDING).count() == 2
 
 
 def test_failed_canary_stops_the_run(shop, operator):
@@ -99,7 +98,7 @@ def test_failed_canary_stops_the_run(shop, operator):
     assert run.state == RunState.STOPPED
     assert (run.stop_reason, run.stop_params) == ("canary_failed", {"failed": 5, "completed": 5})
     assert item_counts(run_id) == {"failed_again": 5, "skipped": 10}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, occurrence_count=1).count() == 10
+    assert own(DeadLetter).filter(recovery_status=RecoveryStatus.PENDING, occurrence_count=1).count() == 10
 
 
 def test_window_grows_after_the_canary(shop, operator):
@@ -157,7 +156,7 @@ def test_letters_changed_after_the_snapshot_are_skipped(shop, operator):
     dead_letter_messages(4)
     shop.fix()
     run_id = services.prepare(user=operator, scope=ALL_LETTERS)
-    first, second, third, _ = DeadLetter.objects.order_by("dead_lettered_at", "dead_letter_id")
+    first, second, third, _ = own(DeadLetter).order_by("dead_lettered_at", "dead_letter_id")
     DeadLetter.objects.filter(pk=first.pk).update(row_version=9)
     second.delete()
     services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
@@ -168,13 +167,13 @@ def test_letters_changed_after_the_snapshot_are_skipped(shop, operator):
 
     assert item_counts(run_id) == {"recovered": 1, "skipped": 3}
     assert reason_counts(run_id) == {"changed": 1, "gone": 1, "recovered": 1}
-    assert RecoveryItem.objects.get(reason="recovered").reason_params == {"user": "vera"}
+    assert own(RecoveryItem).get(reason="recovered").reason_params == {"user": "vera"}
 
 
 def test_held_letters_are_skipped_unless_included(shop, operator):
     dead_letter_messages(2)
     shop.fix()
-    DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(
+    DeadLetter.objects.filter(pk=own(DeadLetter).first().pk).update(
         operator_disposition=Disposition.HOLD_INDEFINITELY, recovery_status=RecoveryStatus.HELD
     )
 
@@ -214,7 +213,7 @@ def test_stop_skips_only_unsent_letters(shop, operator):
     assert reason_counts(run_id) == {"run_stopped": 4}
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 2, "skipped": 4}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 4
+    assert own(DeadLetter).filter(recovery_status=RecoveryStatus.PENDING).count() == 4
 
 
 def test_stop_before_dispatch_skips_all_letters(shop, operator):
@@ -222,7 +221,7 @@ def test_stop_before_dispatch_skips_all_letters(shop, operator):
     run_id = start_run(operator)
     services.stop(user=operator, run_id=run_id)
     assert item_counts(run_id) == {"skipped": 3}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 3
+    assert own(DeadLetter).filter(recovery_status=RecoveryStatus.PENDING).count() == 3
 
 
 def test_action_in_the_wrong_state_is_rejected(shop, operator):
@@ -240,7 +239,7 @@ def test_action_in_the_wrong_state_is_rejected(shop, operator):
 
 def test_large_run_requires_the_count(shop, operator):
     send_numbers(101)
-    for message_id in InboxMessage.objects.values_list("pk", flat=True):
+    for message_id in own(InboxMessage).values_list("pk", flat=True):
         move_with_sql(message_id)
     run_id = services.prepare(user=operator, scope=ALL_LETTERS)
     for count in (None, 100):
@@ -254,23 +253,29 @@ def test_late_outcome_replaces_a_timeout(shop, operator, sql):
     dead_letter_messages(2)
     shop.fix(1)
     run_id = start_and_dispatch(operator, Plan(canary=0, deadline_seconds=1))
-    sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
+    sql(
+        "UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'"
+        f" WHERE {is_own('deadletters_recovery_items')}"
+    )
 
     assert timeouts.sweep() == 2
     assert item_counts(run_id) == {"timed_out": 2}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
-    assert set(Occurrence.objects.values_list("outcome", flat=True)) == {"timed_out"}
+    assert own(DeadLetter).filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
+    assert set(own(Occurrence).values_list("outcome", flat=True)) == {"timed_out"}
 
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1, "failed_again": 1}
-    assert set(Occurrence.objects.values_list("outcome", flat=True)) == {"recovered", "failed_again", None}
+    assert set(own(Occurrence).values_list("outcome", flat=True)) == {"recovered", "failed_again", None}
 
 
 def test_timeout_skips_the_rest_of_the_stream(shop, operator, sql):
     dead_letter_messages(3, stream="order-7")
     shop.fix()
     run_id = start_and_dispatch(operator, Plan(canary=0, in_flight=1))
-    sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'")
+    sql(
+        "UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'"
+        f" AND {is_own('deadletters_recovery_items')}"
+    )
 
     assert timeouts.sweep() == 1
 
@@ -283,12 +288,15 @@ def test_timeout_skips_the_rest_of_the_stream(shop, operator, sql):
 def test_letter_with_a_lost_message_is_held(shop, operator, sql):
     dead_letter_messages(1)
     run_id = start_and_dispatch(operator)
-    sql("DELETE FROM wh_inbox")
+    sql(f"DELETE FROM wh_inbox WHERE {is_own('wh_inbox')}")
     assert timeouts.sweep() == 0
-    sql("UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '6 minutes'")
+    sql(
+        "UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '6 minutes'"
+        f" WHERE {is_own('wh_dead_letters')}"
+    )
 
     assert timeouts.sweep() == 1
     assert item_counts(run_id) == {"timed_out": 1}
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert letter.recovery_status == RecoveryStatus.HELD
     assert letter.occurrences.get().outcome == "timed_out"

@@ -12,6 +12,9 @@ from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
 from tests.support.triage import set_disposition, while_claimed
+from tests.support.unrelated import is_own, own
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 
 @pytest.fixture
@@ -31,7 +34,7 @@ def flaky(handlers):
 def dead_letter_message():
     send("test.Flaky", {"order_id": "42"}, stream="order-42")
     drain()
-    return DeadLetter.objects.get()
+    return own(DeadLetter).get()
 
 
 @pytest.mark.django_db
@@ -48,7 +51,7 @@ def test_letter_is_recovered_only_after_the_handler_succeeds(flaky):
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert letter.recovered_at is not None
-    occurrence = Occurrence.objects.get()
+    occurrence = own(Occurrence).get()
     assert (occurrence.recovery_actor, occurrence.outcome) == ("ann", "recovered")
 
 
@@ -68,11 +71,11 @@ def test_second_failure_reopens_the_letter(flaky):
     recover(letter.dead_letter_id, "ann")
     drain()
 
-    reopened = DeadLetter.objects.get()
+    reopened = own(DeadLetter).get()
     assert reopened.dead_letter_id == letter.dead_letter_id
     assert (reopened.occurrence_count, reopened.recovery_status, reopened.cycle) == (2, RecoveryStatus.PENDING, 2)
     assert reopened.first_dead_lettered_at == letter.first_dead_lettered_at
-    first, second = Occurrence.objects.order_by("number")
+    first, second = own(Occurrence).order_by("number")
     assert "failure 1" in first.error_text
     assert first.outcome == "failed_again"
     assert "failure 2" in second.error_text
@@ -100,7 +103,7 @@ def test_letter_is_not_sent_twice(flaky):
     drain()
     assert recover(letter.dead_letter_id, "bob") is RecoverResult.RECOVERED
     assert recover(letter.source_id, "bob") is None
-    assert Occurrence.objects.get().recovery_actor == "ann"
+    assert own(Occurrence).get().recovery_actor == "ann"
 
 
 @pytest.mark.django_db
@@ -112,7 +115,7 @@ def test_queued_message_with_the_same_id_is_a_conflict(flaky, sql):
 
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.PENDING
-    assert sql("SELECT message_type FROM wh_inbox") == [{"message_type": "other"}]
+    assert sql(f"SELECT message_type FROM wh_inbox WHERE {is_own('wh_inbox')}") == [{"message_type": "other"}]
 
 
 @pytest.mark.django_db
@@ -121,7 +124,7 @@ def test_resent_message_reopens_its_letter(flaky, sql):
     sql("INSERT INTO wh_inbox (message_id, message_type, event_data) VALUES (%s, 'test.Flaky', '{}')", letter.source_id)
     drain()
 
-    assert DeadLetter.objects.get().occurrence_count == 2
+    assert own(DeadLetter).get().occurrence_count == 2
 
 
 @pytest.mark.django_db
@@ -133,7 +136,7 @@ def test_letter_without_a_source_row_is_recovered(handlers, sql):
         " attempts_when_dlq, generation) VALUES (gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 'old.Type',"
         ' \'{"event_data": {"a": 1}, "metadata": {}}\', 5, 10, \'old\')'
     )
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
 
     assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     drain()
@@ -172,7 +175,7 @@ def test_recovered_message_keeps_its_stream_position(handlers):
     drain()
     broken["yes"] = False
     send("test.Step", 2, stream="s")
-    recover(DeadLetter.objects.get().dead_letter_id, "ann")
+    recover(own(DeadLetter).get().dead_letter_id, "ann")
     drain()
 
     assert order == [1, 2]
@@ -225,7 +228,7 @@ def test_letter_stores_the_classified_reason(handlers, error, reason):
     send("test.Fails", {})
     drain()
 
-    assert DeadLetter.objects.get().failure_reason == reason
+    assert own(DeadLetter).get().failure_reason == reason
 
 
 @pytest.mark.django_db
@@ -243,8 +246,8 @@ def test_letter_stores_the_classified_reason(handlers, error, reason):
 )
 def test_due_letters_query(change, is_due, sql):
     create_letter()
-    sql("UPDATE wh_dead_letters SET next_recovery_at = now() - interval '1 second'")
+    sql(f"UPDATE wh_dead_letters SET next_recovery_at = now() - interval '1 second' WHERE {is_own('wh_dead_letters')}")
     if change:
-        sql(f"UPDATE wh_dead_letters SET {change}")
+        sql(f"UPDATE wh_dead_letters SET {change} WHERE {is_own('wh_dead_letters')}")
 
     assert bool(sql("SELECT deadletters_due_letters(10)")) == is_due

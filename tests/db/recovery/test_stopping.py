@@ -20,9 +20,10 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.failing_tasks import RAISED, ShopWorker, add_policy, get_decision
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, dead_letter_messages, drain_inbox, item_counts
 from tests.support.scheduling import scan
+from tests.support.unrelated import own
 from tests.support.waiting import MINUTE, create_policy, pass_time, run_schedule, settle
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture(params=["inbox", "remote"])
@@ -43,7 +44,7 @@ def work(request, shop):
         dispatch_runs(AMPLE_SECONDS)
         drain_inbox()
         dispatch_runs(AMPLE_SECONDS)
-    assert DeadLetter.objects.filter(recovery_status=RECOVERING).count() == 5
+    assert own(DeadLetter).filter(recovery_status=RECOVERING).count() == 5
 
     def start_worker():
         shop.payloads.clear()
@@ -59,7 +60,7 @@ def work(request, shop):
 
 
 def get_unrecovered():
-    return DeadLetter.objects.exclude(recovery_status=RECOVERED)
+    return own(DeadLetter).exclude(recovery_status=RECOVERED)
 
 
 def change_policy(**fields):
@@ -87,8 +88,8 @@ STOPS = {
     "lower its limit": (lambda _: change_policy(max_recoveries=0), {Decision.EXHAUSTED}),
     "raise its delay": (lambda _: change_policy(first_delay_seconds=3600), {Decision.SCHEDULED}),
     "disable the schedule": (lambda _: set_schedule(enabled=False), {Decision.SCHEDULE_DISABLED}),
-    "pause": (lambda user: services.pause(user=user, run_id=RecoveryRun.objects.get().pk), {Decision.RUN_PAUSED}),
-    "stop": (lambda user: services.stop(user=user, run_id=RecoveryRun.objects.get().pk), {Decision.HELD}),
+    "pause": (lambda user: services.pause(user=user, run_id=own(RecoveryRun).get().pk), {Decision.RUN_PAUSED}),
+    "stop": (lambda user: services.stop(user=user, run_id=own(RecoveryRun).get().pk), {Decision.HELD}),
 }
 
 
@@ -98,7 +99,7 @@ def test_queued_recoveries_are_taken_back_and_do_not_count(work, operator, name)
 
     stop(operator)
 
-    assert not DeadLetter.objects.filter(recovery_status=RECOVERING).exists()
+    assert not own(DeadLetter).filter(recovery_status=RECOVERING).exists()
     assert work() == 0
     assert {letter.recovery_attempts for letter in get_unrecovered()} == {0}
     assert {get_decision(letter).decision for letter in get_unrecovered()} <= decisions
@@ -107,7 +108,7 @@ def test_queued_recoveries_are_taken_back_and_do_not_count(work, operator, name)
 RESTARTS = {
     "make it manual": lambda _: change_policy(mode="recover"),
     "disable the schedule": lambda _: set_schedule(enabled=True),
-    "pause": lambda user: services.resume(user=user, run_id=RecoveryRun.objects.get().pk),
+    "pause": lambda user: services.resume(user=user, run_id=own(RecoveryRun).get().pk),
 }
 
 
@@ -143,10 +144,10 @@ def test_lower_limit_takes_back_only_a_send_beyond_it():
     run_schedule(after=MINUTE)
 
     change_policy(max_recoveries=2)
-    assert DeadLetter.objects.get().recovery_status == RECOVERING
+    assert own(DeadLetter).get().recovery_status == RECOVERING
 
     change_policy(max_recoveries=1)
-    assert DeadLetter.objects.get().recovery_status == HELD
+    assert own(DeadLetter).get().recovery_status == HELD
     assert worker.claim() == []
 
 
@@ -154,12 +155,12 @@ def test_stopping_automation_leaves_the_recovery_of_a_person(shop, operator):
     create_policy()
     dead_letter_messages(1)
     scan()
-    recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
+    recover(dead_letter_id=own(DeadLetter).get().pk, user=operator)
 
     change_policy(mode="manual")
     set_schedule(enabled=False)
 
-    assert DeadLetter.objects.get().recovery_status == RECOVERING
+    assert own(DeadLetter).get().recovery_status == RECOVERING
 
 
 @pytest.mark.parametrize("is_patched", [False, True])
@@ -182,7 +183,7 @@ def test_paused_manual_run_sends_each_letter_once_after_resume(shop, lead, is_pa
     services.resume(user=lead, run_id=run_id)
     settle()
     assert shop.payloads == [{"tags": ["x"] if is_patched else []}] * 3
-    assert RecoveryRun.objects.get().state == RunState.FINISHED
+    assert own(RecoveryRun).get().state == RunState.FINISHED
 
 
 def test_stop_holds_a_letter_that_waits_for_its_next_send(shop, operator):
@@ -191,11 +192,11 @@ def test_stop_holds_a_letter_that_waits_for_its_next_send(shop, operator):
     run_schedule(after=MINUTE)
     shop.fix()
 
-    services.stop(user=operator, run_id=RecoveryRun.objects.get().pk)
+    services.stop(user=operator, run_id=own(RecoveryRun).get().pk)
     run_schedule(after=5 * MINUTE)
 
     assert shop.payloads == []
-    assert {letter.recovery_status for letter in DeadLetter.objects.all()} == {HELD}
+    assert {letter.recovery_status for letter in own(DeadLetter)} == {HELD}
 
 
 def test_stop_holds_a_letter_whose_recovery_has_left_and_then_fails(operator):
@@ -205,13 +206,13 @@ def test_stop_holds_a_letter_whose_recovery_has_left_and_then_fails(operator):
     run_schedule()
     claimed = worker.claim()
 
-    services.stop(user=operator, run_id=RecoveryRun.objects.get().pk)
+    services.stop(user=operator, run_id=own(RecoveryRun).get().pk)
     worker.report(claimed, RAISED)
 
     assert worker.work(after=5 * MINUTE) == []
     assert get_decision().decision is Decision.HELD
 
-    change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=operator, action="release")
+    change_letter(dead_letter_id=own(DeadLetter).get().pk, user=operator, action="release")
     assert worker.work(after=MINUTE) == ["a"]
 
 
@@ -221,9 +222,9 @@ def test_stop_holds_a_letter_that_is_not_due_yet(shop, operator):
     run_schedule(after=MINUTE)
     dead_letter_messages(1)
 
-    services.stop(user=operator, run_id=RecoveryRun.objects.get().pk)
+    services.stop(user=operator, run_id=own(RecoveryRun).get().pk)
 
-    assert {letter.recovery_status for letter in DeadLetter.objects.all()} == {HELD}
+    assert {letter.recovery_status for letter in own(DeadLetter)} == {HELD}
 
 
 @pytest.mark.parametrize("is_paused", [True, False], ids=["pause", "disable"])
@@ -232,7 +233,7 @@ def test_interruption_does_not_use_up_the_day(shop, operator, is_paused):
     create_policy()
     dead_letter_messages(3)
     run_schedule(after=MINUTE)
-    run_id, entry = RecoveryRun.objects.get().pk, PeriodicTask.objects.filter(name=RECOVERY_SCHEDULE.name)
+    run_id, entry = own(RecoveryRun).get().pk, PeriodicTask.objects.filter(name=RECOVERY_SCHEDULE.name)
     shop.fix()
 
     if is_paused:
@@ -247,7 +248,7 @@ def test_interruption_does_not_use_up_the_day(shop, operator, is_paused):
     assert shop.payloads == []
     run_schedule(after=MINUTE)
 
-    assert {letter.recovery_status for letter in DeadLetter.objects.all()} == {RECOVERED}
+    assert {letter.recovery_status for letter in own(DeadLetter)} == {RECOVERED}
 
 
 def test_later_letters_of_a_stream_are_taken_back_with_an_earlier_one(shop, operator):
@@ -258,7 +259,7 @@ def test_later_letters_of_a_stream_are_taken_back_with_an_earlier_one(shop, oper
     dispatch_runs(AMPLE_SECONDS)
     drain_inbox()
     dispatch_runs(AMPLE_SECONDS)
-    second = DeadLetter.objects.filter(recovery_status=RECOVERING).order_by("source_row__position")[0]
+    second = own(DeadLetter).filter(recovery_status=RECOVERING).order_by("source_row__position")[0]
 
     change_letter(dead_letter_id=second.pk, user=operator, action="hold")
     drain_inbox()

@@ -13,8 +13,9 @@ from queues.store import claims
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
 from tests.support.triage import set_disposition, while_claimed
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ def test_empty_blocked_stream_blocks_later_messages(steps):
     drain()
 
     assert handled == []
-    assert Stream.objects.get().held_by == DeadLetter.objects.get().dead_letter_id
+    assert own(Stream).get().held_by == own(DeadLetter).get().dead_letter_id
 
 
 def test_new_message_does_not_wake_blocked_stream(steps, sql):
@@ -53,18 +54,20 @@ def test_new_message_does_not_wake_blocked_stream(steps, sql):
     send_steps(2)
     claims.admit_streams(Queue.named(INBOX))
 
-    assert sql("SELECT due_at = queues_never() AS waits FROM wh_streams") == [{"waits": True}]
+    assert sql(f"SELECT due_at = queues_never() AS waits FROM wh_streams WHERE {is_own('wh_streams')}") == [
+        {"waits": True}
+    ]
 
 
 def test_earliest_letter_remains_the_blocker(steps, sql):
     send_steps(1, 2)
     drain()
-    first = DeadLetter.objects.get().dead_letter_id
-    follower = InboxMessage.objects.get().message_id
+    first = own(DeadLetter).get().dead_letter_id
+    follower = own(InboxMessage).get().message_id
     move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "blocks_stream": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
 
-    assert Stream.objects.get().held_by == first
+    assert own(Stream).get().held_by == first
 
 
 def test_recovered_message_runs_when_a_later_one_is_dead_lettered(steps, sql):
@@ -72,9 +75,9 @@ def test_recovered_message_runs_when_a_later_one_is_dead_lettered(steps, sql):
     send_steps(1, 2, 3)
     drain()
     failing.clear()
-    recover(DeadLetter.objects.get().dead_letter_id, "ann")
+    recover(own(DeadLetter).get().dead_letter_id, "ann")
     claims.admit_streams(Queue.named(INBOX))
-    follower = InboxMessage.objects.filter(dead_letter_id=None).earliest("position").message_id
+    follower = own(InboxMessage).filter(dead_letter_id=None).earliest("position").message_id
     move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "blocks_stream": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
     drain()
@@ -98,26 +101,26 @@ def test_stream_is_unblocked_only_by_a_successful_recovery(steps):
     handled, failing = steps
     send_steps(1, 2, 3)
     drain()
-    recover(DeadLetter.objects.get().dead_letter_id, "ann")
+    recover(own(DeadLetter).get().dead_letter_id, "ann")
     drain()
     assert handled == []
-    letter = DeadLetter.objects.get()
-    assert (letter.occurrence_count, Stream.objects.get().held_by) == (2, letter.dead_letter_id)
+    letter = own(DeadLetter).get()
+    assert (letter.occurrence_count, own(Stream).get().held_by) == (2, letter.dead_letter_id)
 
     failing.clear()
     recover(letter.dead_letter_id, "ann")
     drain()
 
     assert handled == [1, 2, 3]
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
-    assert not Stream.objects.exists()
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERED
+    assert not own(Stream).exists()
 
 
 def test_giving_up_in_flight_unblocks_after_the_next_failure(steps):
     handled, _ = steps
     send_steps(1, 2)
     drain()
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     recover(letter.dead_letter_id, "ann")
     with while_claimed():
         set_disposition(letter.dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
@@ -132,15 +135,15 @@ def test_repeated_failure_does_not_undo_a_manual_unblock(steps, sql):
     handled, _ = steps
     send_steps(1, 2)
     drain()
-    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
     drain()
-    recover(DeadLetter.objects.get().dead_letter_id, "ann")
+    recover(own(DeadLetter).get().dead_letter_id, "ann")
     drain()
     send_steps(3)
     drain()
 
     assert handled == [2, 3]
-    assert DeadLetter.objects.get().occurrence_count == 2
+    assert own(DeadLetter).get().occurrence_count == 2
 
 
 def test_unblock_reports_whether_the_stream_was_blocked(steps, sql):
@@ -148,7 +151,9 @@ def test_unblock_reports_whether_the_stream_was_blocked(steps, sql):
     send_steps(1, 2)
     drain()
 
-    assert sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams") == [{"queues_unblock_stream": True}]
+    assert sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}") == [
+        {"queues_unblock_stream": True}
+    ]
     drain()
 
     assert handled == [2]
@@ -162,5 +167,5 @@ def test_outbox_stream_is_blocked_for_configured_types(configure):
         publish(name, 2, destination="here", stream=stream)
     drain(OUTBOX)
 
-    assert list(InboxMessage.objects.values_list("message_type", flat=True)) == ["shop.Seen"]
-    assert list(OutboxMessage.objects.values_list("message_type", flat=True)) == ["bank.Paid"]
+    assert list(own(InboxMessage).values_list("message_type", flat=True)) == ["shop.Seen"]
+    assert list(own(OutboxMessage).values_list("message_type", flat=True)) == ["bank.Paid"]

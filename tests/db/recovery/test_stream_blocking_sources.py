@@ -11,8 +11,9 @@ from queues.store import claims
 from tests.support.rows import move_with_sql
 from tests.support.sources import PERSPECTIVE, create_driver
 from tests.support.triage import set_disposition
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture(
@@ -39,16 +40,16 @@ def letter(work):
     for payload in (8, 9):
         work.put(payload, stream="other")
     work.drain()
-    return DeadLetter.objects.get()
+    return own(DeadLetter).get()
 
 
 def test_later_messages_wait_while_other_streams_run(work, letter):
     assert sorted(work.payloads, key=str) == [0, 8, 9, "poison"]
     assert [(row["attempts"], row["releases"], row["lease_token"]) for row in work.rows()] == [(0, 0, None)] * 2
-    assert Stream.objects.get().held_by == letter.pk
+    assert own(Stream).get().held_by == letter.pk
     work.put("new message", stream="s")
     claims.admit_streams(work.queue)
-    assert Stream.objects.get().due_at.year == 9000, "a new message does not wake the stream"
+    assert own(Stream).get().due_at.year == 9000, "a new message does not wake the stream"
     assert work.claim()[0] == []
     assert DeliveryLogEntry.objects.count() == 1
 
@@ -77,7 +78,7 @@ def test_unsuccessful_recovery_keeps_the_block(work, letter):
     recover(letter.pk, "ann")
     work.drain()
     letter.refresh_from_db()
-    assert (letter.occurrence_count, Stream.objects.get().held_by) == (2, letter.pk)
+    assert (letter.occurrence_count, own(Stream).get().held_by) == (2, letter.pk)
 
     outcomes = iter([Delay(60), ValueError("again")])
 
@@ -88,7 +89,7 @@ def test_unsuccessful_recovery_keeps_the_block(work, letter):
     recover(letter.pk, "ann")
     work.drain_repeatedly(2)
 
-    assert Stream.objects.get().held_by == letter.pk
+    assert own(Stream).get().held_by == letter.pk
     assert work.payloads[-3:] == ["poison"] * 3
     assert len(work.rows()) == 3
 
@@ -101,7 +102,7 @@ def test_giving_up_unblocks_the_stream(work, letter):
 
 
 def test_manual_unblock_leaves_the_letter_open(work, letter, sql):
-    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
     work.drain()
 
     assert work.payloads[-2:] == [1, 2]
@@ -119,7 +120,7 @@ def test_sql_move_blocks_only_perspective_streams_by_default(work):
 
 
 def test_new_letter_blocks_an_unblocked_stream(work, letter, sql):
-    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
 
     def fail_on_next(call):
         if call.payload == 1:
@@ -128,6 +129,6 @@ def test_new_letter_blocks_an_unblocked_stream(work, letter, sql):
     work.side_effect = fail_on_next
     work.drain()
 
-    second = DeadLetter.objects.exclude(pk=letter.pk).get()
-    assert Stream.objects.get().held_by == second.pk
+    second = own(DeadLetter).exclude(pk=letter.pk).get()
+    assert own(Stream).get().held_by == second.pk
     assert work.payloads[-1] == 1

@@ -16,8 +16,9 @@ from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts, reason_counts, start_run
 from tests.support.sources import DESTINATION, QUEUES, create_driver
 from tests.support.triage import set_disposition
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture(params=QUEUES, ids=lambda queue: queue.source)
@@ -42,7 +43,7 @@ def create_stream(source, *, length, moved):
     fail_on(source, 1)
     source.drain()
     fail_on(source)
-    first = DeadLetter.objects.get().pk
+    first = own(DeadLetter).get().pk
     return [first, *(move_with_sql(message_ids[number], source=source.source) for number in moved)]
 
 
@@ -51,12 +52,12 @@ def test_stream_stays_blocked_until_every_letter_is_recovered(source):
 
     recover(first, "ann")
     source.drain()
-    assert (source.payloads, Stream.objects.get().held_by) == ([1], second)
+    assert (source.payloads, own(Stream).get().held_by) == ([1], second)
 
     recover(second, "ann")
     source.drain()
     assert source.payloads == [1, 2, 3]
-    assert not StreamBlock.objects.exists()
+    assert not own(StreamBlock).exists()
 
 
 def test_letters_recovered_in_reverse_run_in_order(source):
@@ -89,17 +90,17 @@ def test_resolving_one_letter_keeps_the_other_block(source, sql, action, index):
     source.drain()
 
     assert source.payloads == []
-    assert Stream.objects.get().held_by == StreamBlock.objects.get().pk == letters[0]
+    assert own(Stream).get().held_by == own(StreamBlock).get().pk == letters[0]
 
 
 def test_unblocking_a_stream_removes_all_its_blocks(source, sql):
     create_stream(source, length=3, moved=[2])
 
-    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
     source.drain()
 
     assert source.payloads == [3]
-    assert not StreamBlock.objects.exists()
+    assert not own(StreamBlock).exists()
 
 
 def test_run_recovers_a_blocked_stream_in_one_dispatch(source, operator):
@@ -118,7 +119,7 @@ def test_run_recovers_an_unblocked_stream_in_one_dispatch(work, operator):
         work.put(number, stream="s")
     work.drain()
     fail_on(work)
-    run_id = start_run(operator, Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True))))
+    run_id = start_run(operator, Letters(ids=list(own(DeadLetter).values_list("pk", flat=True))))
 
     dispatch_runs(AMPLE_SECONDS)
     work.drain()
@@ -140,7 +141,7 @@ def test_letters_behind_a_repeated_failure_are_skipped(source, operator):
     assert (get_run(run_id).state, reason_counts(run_id)) == (RunState.FINISHED, {"stream_blocked": 3})
     followers = DeadLetter.objects.filter(pk__in=letters[1:])
     assert set(followers.values_list("recovery_status", "recoveries_total")) == {(RecoveryStatus.PENDING, 0)}
-    assert Occurrence.objects.exclude(recovery_sent_at=None).count() == 1
+    assert own(Occurrence).exclude(recovery_sent_at=None).count() == 1
 
     fail_on(source)
     start_run(operator, Letters(ids=letters))
@@ -154,7 +155,7 @@ def test_sweep_withdraws_blocked_items_of_a_paused_run(source, operator):
     fail_on(source, 1)
     dispatch_runs(AMPLE_SECONDS)
     source.drain()
-    RecoveryRun.objects.update(state=RunState.PAUSED)  # As if the failure had come too late for Pause.
+    own(RecoveryRun).update(state=RunState.PAUSED)  # As if the failure had come too late for Pause.
 
     assert timeouts.sweep() == 1
     assert (reason_counts(run_id), source.rows()) == ({"stream_blocked": 1}, [])

@@ -40,8 +40,9 @@ from tests.support.runs import SINGLE_BATCH, reason_counts, start_run
 from tests.support.scheduling import refreshed
 from tests.support.sources import always_fail
 from tests.support.triage import set_disposition, while_claimed
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
 STATUS_BY_DECISION = {"give_up": GIVEN_UP, "hold": HELD, "hold_group": HELD, "stop": OPEN}
@@ -57,7 +58,7 @@ def create_letters(work, count=1, stream=None):
     work.drain()
     work.side_effect = lambda call: None
     work.calls.clear()
-    return list(DeadLetter.objects.all())
+    return list(own(DeadLetter))
 
 
 def send(user, *letters):
@@ -71,7 +72,7 @@ def decide(decision, user, letter=None, run_id=None):
         return services.stop(user=user, run_id=run_id)
     if decision == "hold_group":
         rollup.roll_up()
-        return change_group(group_id=FailureGroup.objects.get().pk, user=user, changes=HOLD).cancellation
+        return change_group(group_id=own(FailureGroup).get().pk, user=user, changes=HOLD).cancellation
     return change_letter(dead_letter_id=letter.pk, user=user, action=decision).cancellation
 
 
@@ -131,7 +132,7 @@ def test_hold_withdraws_a_recovery_beside_the_leftover_of_an_earlier_one(operato
     worker.send(acknowledgement(first, "unconfirmed"))
     worker.fail(id="a", failed_at=timezone.now().isoformat())  # Another copy fails, which leaves the row behind.
     recover(letter.pk, "test")
-    assert OutboxMessage.objects.count() == 2
+    assert own(OutboxMessage).count() == 2
 
     decide("hold", operator, letter)
 
@@ -158,7 +159,7 @@ def test_recovery_between_attempts_is_withdrawn_and_its_stream_continues(work, o
 def test_drainer_cannot_claim_a_new_stream_while_its_message_is_being_withdrawn(work):
     (letter,) = create_letters(work, stream="s")
     recover(letter.pk, "ann")
-    assert not Stream.objects.exists()
+    assert not own(Stream).exists()
     is_withdrawn = threading.Event()
 
     def hold():
@@ -178,7 +179,7 @@ def test_drainer_cannot_claim_a_new_stream_while_its_message_is_being_withdrawn(
 
 def test_finished_run_withdraws_the_messages_of_its_timed_out_items(work, operator):
     run_id = send(operator, *create_letters(work))
-    RecoveryItem.objects.update(deadline_at=Now())
+    own(RecoveryItem).update(deadline_at=Now())
     timeouts.sweep()
     dispatch_runs(AMPLE_SECONDS)
 
@@ -203,7 +204,7 @@ def test_stopped_build_retry_is_not_used_up(operator):
 
     assert refreshed(letter).retried_on_generations == []
     assert letter.hold_reason == Decision.EXHAUSTED
-    assert not DeadLetter.objects.filter(next_recovery_at__lte=Now()).exists()
+    assert not own(DeadLetter).filter(next_recovery_at__lte=Now()).exists()
 
 
 @pytest.mark.parametrize("decision", ["stop", "hold_group"])

@@ -30,8 +30,9 @@ from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker, acknowledgement, receipt
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 TEXT = "Choose another queue."
 FAILURE = ("error_text", "error_fingerprint", "cause", "source_reason", "dead_lettered_at", "occurrence_count")
@@ -61,15 +62,15 @@ def claim(worker, letter):
 def test_refused_letter_keeps_its_failure_and_waits_for_an_operator(worker, report):
     RecoveryPolicy.objects.create(name="All", source="billing", cause="imported", max_recoveries=5)
     letter = worker.fail(source_reason="task_raised")
-    before = DeadLetter.objects.values(*FAILURE).get()
+    before = own(DeadLetter).values(*FAILURE).get()
 
     for record in REPORTS[report](claim(worker, letter)):
         assert worker.send(record) == ["stored"]
 
     letter.refresh_from_db()
-    assert DeadLetter.objects.values(*FAILURE).get() == before
+    assert own(DeadLetter).values(*FAILURE).get() == before
     assert (letter.recovery_status, letter.refusal, letter.get_warnings()) == (RecoveryStatus.HELD, TEXT, [])
-    assert (letter.next_recovery_at, OutboxMessage.objects.count()) == (None, 0)
+    assert (letter.next_recovery_at, own(OutboxMessage).count()) == (None, 0)
     assert decide([letter.pk], now=timezone.now() + timedelta(days=2))[letter.pk].decision is Decision.REFUSED
     assert fetch_value("SELECT recover_dead_letter(%s, 'test', true)", [letter.pk]) == "refused"
 
@@ -85,9 +86,9 @@ def test_refusal_of_an_earlier_recovery_another_source_or_a_finished_task_change
 
     worker.send(refusal(first))
     RemoteWorker("shipping").send(refusal(second))
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERING
     worker.send(receipt(second["token"]), refusal(second))
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERED
 
 
 def test_page_shows_the_refusal_without_secrets(worker, client):
@@ -118,7 +119,7 @@ def deploy(build, *, is_rolling=False):
 
 def claim_automatic(worker):
     builds.check()
-    RecoveryRun.objects.update(next_canary_at=None)
+    own(RecoveryRun).update(next_canary_at=None)
     scheduler.recover_due(seconds=AMPLE_SECONDS)
     dispatch_runs(AMPLE_SECONDS)
     return worker.claim()
@@ -135,14 +136,14 @@ def test_policy_recovers_a_refused_letter_once_the_old_build_has_gone(policy, fi
     new = is_rolling and deploy("2", is_rolling=True)
     old.fail(build="1")
     refuse(old, *claim_automatic(old), **fields)
-    assert (claim_automatic(old), DeadLetter.objects.get().hold_reason) == ([], "needs_build")
+    assert (claim_automatic(old), own(DeadLetter).get().hold_reason) == ([], "needs_build")
 
     old.beat(is_stopped=True)
     new = new or deploy("2")
     (recovery,) = claim_automatic(new)
     new.send(acknowledgement(recovery), receipt(recovery["token"]))
 
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERED
     assert OperatorAction.objects.get(action="release_refused").actor == "build 2"
 
 
@@ -153,7 +154,7 @@ def test_refused_send_counts_against_the_limit(policy):
     refuse(old, *claim_automatic(old))
 
     assert not claim_automatic(deploy("2"))
-    assert DeadLetter.objects.get().hold_reason == "exhausted"
+    assert own(DeadLetter).get().hold_reason == "exhausted"
 
 
 @pytest.mark.parametrize(("names", "expected"), [("112120", [1, 0, 1, 0, 0, 1]), ([""] * 5, [1, 1, 1, 1, 0])])
@@ -179,7 +180,7 @@ def test_released_letter_is_sent_only_if_its_policy_retries_after_a_deploy(has_d
         RecoveryPolicy.objects.create(source="billing", mode="manual", retries_after_deploy=True)
 
     assert len(claim_automatic(deploy("2"))) == has_deploy_retry
-    assert DeadLetter.objects.get().hold_reason is None
+    assert own(DeadLetter).get().hold_reason is None
 
 
 @pytest.mark.parametrize(
@@ -192,14 +193,14 @@ def test_new_build_overrides_no_hold_and_does_not_repeat_the_charge_of_another_c
     (recovery,) = claim_automatic(old)
     refuse(old, recovery)
     if held_model is DeadLetter:
-        DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+        own(DeadLetter).update(operator_disposition=Disposition.HOLD_INDEFINITELY)
     elif held_model is FailureGroup:
         FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now())
     else:
         old.fail(token=recovery["token"], warnings=["The card was charged before the error."])
 
     assert not claim_automatic(deploy("2"))
-    assert DeadLetter.objects.get().hold_reason is None
+    assert own(DeadLetter).get().hold_reason is None
     assert decide([letter.pk], now=timezone.now())[letter.pk].decision is decision
 
 
@@ -230,7 +231,7 @@ def test_another_destination_releases_a_refusal_that_it_can_end(code, queue, hol
     services.choose_destination(dead_letter_id=letter.pk, user=create_user("lea", "Leads"), destination=queue)
 
     claim_automatic(worker)
-    assert (DeadLetter.objects.get().hold_reason, OutboxMessage.objects.count()) == (hold_reason, 0)
+    assert (own(DeadLetter).get().hold_reason, own(OutboxMessage).count()) == (hold_reason, 0)
 
 
 def test_build_releases_again_after_a_rollback_a_few_times(worker, operator):
@@ -240,7 +241,7 @@ def test_build_releases_again_after_a_rollback_a_few_times(worker, operator):
         services.recover(dead_letter_id=letter.pk, user=operator)
         refuse(old, *old.claim(), build="1")
         claim_automatic(deploy("2"))
-        holds.append(DeadLetter.objects.get().hold_reason)
+        holds.append(own(DeadLetter).get().hold_reason)
 
     assert holds == [None, None, None, "needs_build"]
 
@@ -257,7 +258,7 @@ def test_names_of_a_refusal_keep_masking_the_letter(worker, operator, page):
     assert secret not in page.get(letter.get_absolute_url()).text
     assert secret not in hide_secrets(letter.pk, f"Invalid: {secret}")
     assert secret not in get_draft(dead_letter_id=letter.pk, user=lead).text
-    assert fetch_value("SELECT payload FROM deadletters_search_entries") is None
+    assert fetch_value("SELECT payload FROM deadletters_search_entries WHERE dead_letter_id = %s", [letter.pk]) is None
 
 
 def test_refused_letter_waits_for_the_workers_of_other_queues(policy):

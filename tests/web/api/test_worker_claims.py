@@ -28,8 +28,9 @@ from tests.support.factories import create_run
 from tests.support.locking import run_concurrently
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt, retry
 from tests.support.runs import SINGLE_BATCH, start_run
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 LEASE = 46
 """A lease, and the further silence that the interval between heartbeats allows its holder."""
@@ -75,7 +76,7 @@ def test_recovery_is_claimed_acknowledged_and_confirmed(worker):
 
     assert worker.send(acknowledgement(recovery), acknowledgement(recovery)) == ["stored"] * 2
     assert get_state(letter) == (RecoveryStatus.RECOVERING, False)
-    assert not OutboxMessage.objects.exists()
+    assert not own(OutboxMessage).exists()
 
     assert worker.send(acknowledgement(recovery), receipt(recovery["token"])) == ["stored"] * 2
     assert get_state(letter) == (RecoveryStatus.RECOVERED, False)
@@ -114,11 +115,11 @@ def test_recovery_goes_only_to_its_source_and_destination(worker, letter):
 @pytest.mark.parametrize("outcome", claims.OUTCOMES)
 def test_another_source_cannot_acknowledge_a_recovery(worker, letter, outcome):
     (recovery,) = worker.claim()
-    before = list(OutboxMessage.objects.values())
+    before = list(own(OutboxMessage).values())
 
     RemoteWorker("shipping").send(acknowledgement(recovery, outcome))
 
-    assert list(OutboxMessage.objects.values()) == before
+    assert list(own(OutboxMessage).values()) == before
 
 
 @pytest.mark.parametrize(("kind", "value"), [("source", ""), ("destination", "connector:remote:billing")])
@@ -236,7 +237,7 @@ def test_outcome_that_overtakes_the_acknowledgement_removes_the_recovery(worker,
 
     worker.send(receipt(recovery["token"]) if has_succeeded else failure(token=recovery["token"]))
 
-    assert not OutboxMessage.objects.exists()
+    assert not own(OutboxMessage).exists()
     state = get_state(letter)
     assert (state[0] == RecoveryStatus.RECOVERED, state[1]) == (has_succeeded, False)
     worker.send(acknowledgement(recovery))
@@ -265,7 +266,7 @@ def test_recovery_that_a_failure_without_a_token_has_ended_does_not_linger(worke
     else:
         timeouts.sweep()
 
-    assert not OutboxMessage.objects.exists()
+    assert not own(OutboxMessage).exists()
     assert get_state(letter)[1]
 
 
@@ -278,7 +279,7 @@ def test_recoveries_of_a_removed_source_reopen(worker, letter, admin_user, is_cl
 
     status, has_warning = get_state(letter)
     assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, is_claimed)
-    assert not OutboxMessage.objects.exists()
+    assert not own(OutboxMessage).exists()
 
 
 @pytest.mark.parametrize("is_claimed", [False, True])
@@ -286,7 +287,7 @@ def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is
     if is_claimed:
         worker.claim()
     pass_time(LEASE)
-    DeadLetter.objects.update(last_recovery_at=timezone.now() - OUTCOME_TIMEOUT - timedelta(minutes=1))
+    own(DeadLetter).update(last_recovery_at=timezone.now() - OUTCOME_TIMEOUT - timedelta(minutes=1))
 
     timeouts.sweep()
 
@@ -295,7 +296,7 @@ def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is
 
 def test_late_receipt_counts_for_a_canary_whose_claim_has_expired(worker, colleague, operator):
     worker.send(failure(), failure(id="task-2"))
-    start_run(operator, Matching(filters=LetterFilter(status="open")), replace(SINGLE_BATCH, canary=1))
+    start_run(operator, Matching(filters=LetterFilter(source="billing")), replace(SINGLE_BATCH, canary=1))
     dispatch_runs(AMPLE_SECONDS)
     (recovery,) = worker.claim()
     pass_time(LEASE, colleague)
@@ -303,7 +304,7 @@ def test_late_receipt_counts_for_a_canary_whose_claim_has_expired(worker, collea
     assert colleague.claim() == []
     worker.send(acknowledgement(recovery), receipt(recovery["token"]))
 
-    assert RecoveryItem.objects.get(is_canary=True).state == "recovered"
+    assert own(RecoveryItem).get(is_canary=True).state == "recovered"
 
 
 def test_preview_reports_letters_that_no_worker_would_claim(worker):
@@ -328,7 +329,7 @@ def test_pages_name_the_source_whose_worker_is_awaited(admin_client, letter):
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_claims_never_share_a_recovery(worker):
     worker.send(*(failure(id=f"task-{number}") for number in range(40)))
-    for letter in DeadLetter.objects.all():
+    for letter in own(DeadLetter):
         recover(letter)
     workers = [RemoteWorker() for _ in range(4)]
 

@@ -21,8 +21,9 @@ from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import MemoryConnector
 from tests.support.rows import insert_row, move_with_sql
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 ERROR = "ValueError: no such order"
 HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
@@ -100,11 +101,11 @@ def create_letter_by(fail, message_id=None):
 
 
 def change_only_group(user, changes):
-    change_group(group_id=FailureGroup.objects.get().pk, user=user, changes=changes)
+    change_group(group_id=own(FailureGroup).get().pk, user=user, changes=changes)
 
 
 def get_statuses():
-    return set(DeadLetter.objects.values_list("recovery_status", flat=True))
+    return set(own(DeadLetter).values_list("recovery_status", flat=True))
 
 
 @EVERY_WAY
@@ -114,7 +115,9 @@ def test_policy_without_recoveries_holds_the_letter(fail, sql):
     letter = create_letter_by(fail)
 
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.HELD, None)
-    assert bool(sql("SELECT 1 FROM queues_stream_blocks")) is (fail is fail_in_perspective)
+    assert bool(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {is_own('queues_stream_blocks')}")) is (
+        fail is fail_in_perspective
+    )
 
 
 @EVERY_WAY
@@ -134,15 +137,17 @@ def test_new_letter_of_a_held_group_is_neither_exhausted_nor_sent(fail, recoveri
     create_letter_by(fail)
     change_only_group(operator, HOLD)
     set_policies(recoveries)
-    apply.enqueue_policy_update(PolicyScope(cause=DeadLetter.objects.get().cause))
+    apply.enqueue_policy_update(PolicyScope(cause=own(DeadLetter).get().cause))
 
     fail(uuid4())
     refingerprint.update_groups()
     tasks.recover_due()
 
     assert get_statuses() == {RecoveryStatus.HELD}
-    assert not RecoveryRun.objects.exists()
-    assert len(sql("SELECT 1 FROM queues_stream_blocks")) == (2 if fail is fail_in_perspective else 0)
+    assert not own(RecoveryRun).exists()
+    assert len(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {is_own('queues_stream_blocks')}")) == (
+        2 if fail is fail_in_perspective else 0
+    )
 
 
 @pytest.mark.sweep
@@ -159,7 +164,7 @@ def test_new_letter_of_a_held_group_is_neither_exhausted_nor_sent(fail, recoveri
 def test_repeated_failure_follows_operators_before_the_policy(fail, on_letter, on_group, status):
     set_policies(1, delay=3600)
     letter = create_letter_by(fail)
-    DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERING, **on_letter)
+    own(DeadLetter).update(recovery_status=RecoveryStatus.RECOVERING, **on_letter)
     FailureGroup.objects.update(row_version=2, **on_group)  # The change has not reached the letter.
     set_policies(0)
 
@@ -174,7 +179,7 @@ def test_scheduled_recovery_checks_the_group_when_it_sends(sql):
     FailureGroup.objects.update(**HOLD, held_at=timezone.now())
 
     assert sql("SELECT recover_dead_letter(%s, 'schedule', true) AS outcome", letter.pk) == [{"outcome": "held"}]
-    assert not InboxMessage.objects.exists()
+    assert not own(InboxMessage).exists()
 
 
 def test_letter_moved_by_sql_is_not_sent_before_its_group_is_known(monkeypatch):
@@ -184,8 +189,8 @@ def test_letter_moved_by_sql_is_not_sent_before_its_group_is_known(monkeypatch):
 
     tasks.recover_due()
 
-    assert not RecoveryRun.objects.exists()
-    assert DeadLetter.objects.get().next_recovery_at > timezone.now()
+    assert not own(RecoveryRun).exists()
+    assert own(DeadLetter).get().next_recovery_at > timezone.now()
 
 
 def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sql):
@@ -206,7 +211,7 @@ def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sq
 
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps(moves))
 
-    letters = DeadLetter.objects.values_list("error_fingerprint", "failure_reason", "recovery_status")
+    letters = own(DeadLetter).values_list("error_fingerprint", "failure_reason", "recovery_status")
     assert set(letters) == {(*key, status) for key, status in statuses.items()}
 
 
@@ -216,7 +221,7 @@ def import_old_failure(days):
         identity="1", failure_id=str(days), failure=Failure(message=ERROR), failed_at=failed_at
     )
     refingerprint.update_groups()
-    return DeadLetter.objects.get()
+    return own(DeadLetter).get()
 
 
 @pytest.mark.parametrize("event", ["failure", "assign", "release", "policy"])
@@ -236,14 +241,14 @@ def test_delay_of_an_imported_letter_counts_from_its_import(event, operator):
         apply.enqueue_policy_update(PolicyScope(cause="imported"))
         apply.process_updates(seconds=AMPLE_SECONDS)
 
-    assert DeadLetter.objects.get().next_recovery_at >= started_at + timedelta(minutes=30)
+    assert own(DeadLetter).get().next_recovery_at >= started_at + timedelta(minutes=30)
 
 
 def test_assigning_a_letter_does_not_reschedule_it(operator):
     letter = create_letter_by(fail_in_drainer)
     later = timezone.now() + timedelta(days=2)
-    DeadLetter.objects.update(next_recovery_at=later)
+    own(DeadLetter).update(next_recovery_at=later)
 
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"})
 
-    assert DeadLetter.objects.get().next_recovery_at == later
+    assert own(DeadLetter).get().next_recovery_at == later

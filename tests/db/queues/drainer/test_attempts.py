@@ -11,8 +11,9 @@ from queues.core.outcomes import NO_LIMIT, Cause, FailureReason
 from queues.core.sources import INBOX
 from queues.drainer.loop import drain_inline
 from tests.support.sources import always_fail
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def always_delay(call):
@@ -24,7 +25,7 @@ def test_successful_message_is_deleted(work):
 
     assert work.drain().counts == {"success": 1}
     assert (work.rows(), work.logged()) == ([], [])
-    assert not DeadLetter.objects.exists()
+    assert not own(DeadLetter).exists()
 
 
 @pytest.mark.parametrize("limit", [1, 3])
@@ -35,7 +36,7 @@ def test_message_is_dead_lettered_after_exactly_max_attempts(work, configure, li
     stream_id = work.row(message_id)["stream_id"]
     work.drain_repeatedly(limit + 1)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert len(work.calls) == letter.attempts_when_dlq == limit
     assert work.logged() == [(attempt, "failure") for attempt in range(1, limit + 1)]
     assert (letter.source_table, letter.source_id, letter.stream_id) == (work.source, message_id, stream_id)
@@ -50,7 +51,7 @@ def test_last_attempt_can_succeed(inbox):
     inbox.drain_repeatedly(3)
 
     assert (len(inbox.calls), inbox.rows()) == (3, [])
-    assert not DeadLetter.objects.exists()
+    assert not own(DeadLetter).exists()
 
 
 @pytest.mark.parametrize(("setting", "column"), [(None, None), (1, NO_LIMIT)])
@@ -70,7 +71,7 @@ def test_overrides_bound_the_limit_of_a_message(inbox, configure, max_attempts, 
     inbox.put(max_attempts=max_attempts)
     inbox.drain_repeatedly(5)
 
-    assert len(inbox.calls) == DeadLetter.objects.get().attempts_when_dlq == calls
+    assert len(inbox.calls) == own(DeadLetter).get().attempts_when_dlq == calls
 
 
 @pytest.mark.parametrize(("max_delays", "delays"), [(1, 1), (9, 3), (NO_LIMIT, 3), (None, 3)])
@@ -80,7 +81,7 @@ def test_override_bounds_the_delays_of_a_message(inbox, configure, max_delays, d
     inbox.put(max_delays=max_delays)
     inbox.drain_repeatedly(5)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert letter.cause == Cause.DELAY_CAP
     assert letter.delays_when_dlq == delays
 
@@ -95,7 +96,7 @@ def test_changed_limit_applies_to_queued_messages(inbox, configure, new_limit, c
     inbox.drain_repeatedly(4)
 
     assert len(inbox.calls) == len(inbox.logged()) == calls
-    assert DeadLetter.objects.get().error_line == f"ValueError: attempt {calls}"
+    assert own(DeadLetter).get().error_line == f"ValueError: attempt {calls}"
 
 
 @pytest.mark.parametrize("error", ["declined", "", None])
@@ -103,7 +104,7 @@ def test_row_inserted_over_its_limit_is_dead_lettered_with_its_stored_error(work
     work.put(attempts=11, error=error)
     work.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (work.calls, letter.error_text, letter.attempts_when_dlq) == ([], error, 11)
 
 
@@ -116,7 +117,7 @@ def test_terminal_error_is_dead_lettered_at_once_with_its_context(work):
     work.put()
     work.drain_repeatedly(2)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.cause, letter.error_line) == (Cause.TERMINAL, "PermissionError: card declined")
     assert letter.failure_detail == {"subjects": [{"type": "order", "id": "42"}], "detail": {"code": "51"}}
     assert list(letter.subjects.values_list("type", "id")) == [("order", "42")]
@@ -143,7 +144,7 @@ def test_dead_letter_keeps_the_classified_reason(inbox):
     inbox.put(max_attempts=1)
     inbox.drain()
 
-    assert DeadLetter.objects.get().failure_reason == FailureReason.TRANSPORT_NOT_READY
+    assert own(DeadLetter).get().failure_reason == FailureReason.TRANSPORT_NOT_READY
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError, ConnectionResetError, ConnectionRefusedError])
@@ -158,7 +159,7 @@ def test_time_limit_is_not_an_outage(error, handlers):
     send("test.Slow", {})
     drain_inline(INBOX)
 
-    assert DeadLetter.objects.get().failure_reason == FailureReason.MAX_ATTEMPTS_EXCEEDED
+    assert own(DeadLetter).get().failure_reason == FailureReason.MAX_ATTEMPTS_EXCEEDED
 
 
 @pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt, GeneratorExit])
@@ -189,7 +190,7 @@ def test_delay_has_its_own_limit(work):
     work.put(max_attempts=1, max_delays=3)
     work.drain_repeatedly(5)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.cause, letter.attempts_when_dlq, letter.delays_when_dlq) == (Cause.DELAY_CAP, 4, 3)
     assert "the bank is closed" in letter.error_line
     assert [outcome for _, outcome in work.logged()] == ["delayed"] * 3 + ["failure"]
@@ -212,7 +213,7 @@ def test_delays_use_no_attempts(inbox):
 
     counters = [(call.message.meta.attempts, call.message.meta.delays) for call in inbox.calls]
     assert counters == [(1, 0), (2, 1), (3, 1), (4, 2)]
-    assert DeadLetter.objects.get().cause == Cause.ATTEMPTS_EXHAUSTED
+    assert own(DeadLetter).get().cause == Cause.ATTEMPTS_EXHAUSTED
 
 
 def test_backoff_grows_with_failures_but_not_with_delays(inbox, configure):

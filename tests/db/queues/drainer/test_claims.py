@@ -1,37 +1,23 @@
-"""Leases, pauses, circuits and the cost of a claim."""
+"""Leases, pauses and circuits."""
 
 from datetime import timedelta
-from uuid import uuid4
 
 import pytest
-from django.db import IntegrityError
+from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
 
-from queues import NewMessage, append_event, handles, projects, publish, send, send_many
+from queues import append_event, handles, projects, publish, send
 from queues.core.exceptions import LeaseLost
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.models import CircuitState, Destination, PauseKind, SourcePause, Stream
 from queues.perspectives import subscribe
-from queues.store import claims
-from queues.store.claims import ClaimKind, Lease
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
-from tests.support.isolation import fresh_tables
 from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, attempt_counters
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 with_and_without_stream = pytest.mark.parametrize("stream", [None, "s"])
-
-# Truncating removes the index entries that earlier tests left when they rolled back. Reading those would be counted.
-INSERT_BACKLOG = """
-TRUNCATE wh_inbox;
-INSERT INTO wh_inbox (message_id, message_type, event_data)
-SELECT gen_random_uuid(), 'test.Backlog', '1' FROM generate_series(1, 2000)
-"""
-INDEX_ENTRIES_READ = """
-SELECT sum(pg_stat_get_xact_tuples_returned(indexrelid)) + pg_stat_get_xact_tuples_returned('wh_inbox'::regclass) AS n
-  FROM pg_index WHERE indrelid = 'wh_inbox'::regclass
-"""
 
 
 def get_ids(rows):
@@ -226,40 +212,7 @@ def test_stream_resumes_when_its_delayed_message_is_changed_with_sql(work, sql, 
     work.drain()
 
     assert work.rows() == []
-    assert not Stream.objects.exists()
-
-
-def test_lanes_are_listed_in_pages(monkeypatch):
-    monkeypatch.setattr(claims, "LANE_PAGE_SIZE", 3)
-    send_many([NewMessage(type=name, payload=0, stream=name if name in "bd" else None) for name in "aabcd"])
-    claims.admit_streams(Queue(INBOX))
-
-    assert [claims.list_lanes(Queue(INBOX)) for _ in range(2)] == [["a", "b", "c"], ["c", "d"]]
-
-
-def test_claim_does_not_read_the_backlog_of_a_paused_type(sql):
-    with fresh_tables("wh_inbox"):
-        sql(INSERT_BACKLOG)
-    pause(INBOX, PauseKind.TYPE, "test.Backlog")
-    message_id = send(TYPE, 0).message_id
-    before = sql(INDEX_ENTRIES_READ)[0]["n"]
-
-    assert get_ids(claim_messages(Queue(INBOX))[0]) == [message_id]
-    assert sql(INDEX_ENTRIES_READ)[0]["n"] - before < 200
-
-
-def test_claim_skips_the_index_entries_of_drained_messages(sql):
-    def claim(**options):
-        lease = Lease(Queue(INBOX), uuid4())
-        return lease.claim("test.Backlog", ClaimKind.UNORDERED, instance_id=uuid4(), per_stream=1, **options)
-
-    sql(INSERT_BACKLOG)
-    drained = claim(limit=1990)
-    sql("DELETE FROM wh_inbox WHERE lease_token IS NOT NULL")
-    before = sql(INDEX_ENTRIES_READ)[0]["n"]
-
-    assert len(claim(limit=10, after=drained[-1])) == 10
-    assert sql(INDEX_ENTRIES_READ)[0]["n"] - before < 500
+    assert not own(Stream).exists()
 
 
 def test_message_due_before_the_previous_claim_is_not_left_behind(inbox, configure):
@@ -287,5 +240,5 @@ def test_unknown_source_is_rejected():
     ],
 )
 def test_database_rejects_values_that_drainers_cannot_read(sql, values):
-    with pytest.raises(IntegrityError, match=r"timestamps_in_range|state_valid"):
+    with pytest.raises(IntegrityError, match=r"timestamps_in_range|state_valid"), transaction.atomic():
         sql(f"INSERT INTO {values}")

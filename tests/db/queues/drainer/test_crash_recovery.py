@@ -14,8 +14,9 @@ from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
 from queues.drainer.delivery import MAX_REFUNDS
 from tests.support.sources import always_fail, attempt_counters
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture(autouse=True)
@@ -87,7 +88,7 @@ def test_crash_on_the_last_attempt_keeps_the_previous_error(work, crash):
     crash(work, State.RUNNING)
     work.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.cause, letter.attempts_when_dlq, len(work.calls)) == (Cause.WORKER_LOST, 2, 1)
     assert letter.occurrences.get().last_reported_error.startswith("ValueError: attempt 1")
 
@@ -108,7 +109,7 @@ def test_suspect_that_crashes_alone_is_dead_lettered(inbox, crash):
     crash(inbox, State.RUNNING, State.IDLE)
     recover_crashed_drains()
 
-    assert DeadLetter.objects.get().source_id == guilty
+    assert own(DeadLetter).get().source_id == guilty
     assert [row["message_id"] for row in inbox.rows()] == [innocent]
 
 
@@ -130,18 +131,18 @@ def test_attempt_interrupted_by_another_message_is_refunded(inbox, crash, culpri
     crash(inbox, culprit, other)
     recover_crashed_drains()
 
-    assert DeadLetter.objects.get().source_id == guilty
+    assert own(DeadLetter).get().source_id == guilty
     assert get_counters(inbox) == [(1, 1, False)]
 
 
 def test_crashes_after_the_handler_has_returned_are_refunded_up_to_a_limit(work, crash):
     work.put(max_attempts=1)
     for _ in range(MAX_REFUNDS + 2):
-        assert not DeadLetter.objects.exists()
+        assert not own(DeadLetter).exists()
         crash(work, State.UNRECORDED)
         recover_crashed_drains()
 
-    assert "AttemptInterrupted" in DeadLetter.objects.get().error_text
+    assert "AttemptInterrupted" in own(DeadLetter).get().error_text
 
 
 def test_interrupted_suspect_stays_a_suspect(inbox, crash):
@@ -249,11 +250,14 @@ def test_journal_outlasts_an_outage_of_any_length(inbox, crash, sql):
 @pytest.mark.parametrize("is_start_recorded", [False, True])
 def test_suspect_that_is_killed_before_its_call_stays_as_it_was(inbox, crash, sql, is_start_recorded):
     inbox.put(max_attempts=1)
-    sql("UPDATE wh_inbox SET attempts = 1, suspect = true")
+    sql(f"UPDATE wh_inbox SET attempts = 1, suspect = true WHERE {is_own('wh_inbox')}")
     for _ in range(MAX_REFUNDS + 2):
         crash(inbox, State.STARTING)
         if is_start_recorded:
-            sql("SELECT queues_start_wh_inbox('wh_inbox', lease_token, message_id) FROM wh_inbox")
+            sql(
+                "SELECT queues_start_wh_inbox('wh_inbox', lease_token, message_id) FROM wh_inbox"
+                f" WHERE {is_own('wh_inbox')}"
+            )
         recover_crashed_drains()
 
     assert get_counters(inbox) == [(1, 0, True)]
@@ -270,7 +274,7 @@ def test_expired_leases_alone_never_use_an_attempt(work):
     assert get_counters(work) == [(2, 1, False)]
     work.drain_repeatedly(1)
     assert len(work.calls) == 2
-    assert DeadLetter.objects.get().cause == Cause.ATTEMPTS_EXHAUSTED
+    assert own(DeadLetter).get().cause == Cause.ATTEMPTS_EXHAUSTED
 
 
 @pytest.mark.parametrize("limit", [1, 3])
@@ -280,7 +284,7 @@ def test_recorded_starts_use_attempts_when_their_lease_expires(work, limit):
         work.start_and_crash()
     work.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.cause, letter.failure_reason) == (Cause.WORKER_LOST, FailureReason.LEASE_EXPIRED)
     assert (work.calls, letter.attempts_when_dlq) == ([], limit)
     assert letter.occurrences.get().last_reported_error is None
@@ -302,7 +306,7 @@ def test_crash_is_remembered_when_the_next_claim_is_released(work):
     work.claim()[1].release_all()
     work.drain()
 
-    assert DeadLetter.objects.get().cause == Cause.WORKER_LOST
+    assert own(DeadLetter).get().cause == Cause.WORKER_LOST
 
 
 def test_expired_lease_after_a_crash_does_not_use_the_last_attempt(work):
@@ -326,4 +330,4 @@ def test_crash_is_forgotten_after_the_next_result(inbox, configure):
     configure(MAX_ATTEMPTS=1)
     inbox.drain_repeatedly(1)
 
-    assert DeadLetter.objects.get().cause == Cause.ATTEMPTS_EXHAUSTED
+    assert own(DeadLetter).get().cause == Cause.ATTEMPTS_EXHAUSTED

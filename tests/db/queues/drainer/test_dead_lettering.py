@@ -14,8 +14,9 @@ from queues.models import InboxMessage, ServiceInstance
 from queues.store.bodies import load_bodies
 from tests.support.claims import report_worker
 from tests.support.sources import always_fail
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def decline(call):
@@ -23,7 +24,7 @@ def decline(call):
 
 
 def exceed_grace_period():
-    InboxMessage.objects.update(scheduled_for=Now() - timedelta(days=1))
+    own(InboxMessage).update(scheduled_for=Now() - timedelta(days=1))
 
 
 def test_message_stays_queued_until_its_dead_letter_can_be_stored(work, trigger):
@@ -37,7 +38,7 @@ def test_message_stays_queued_until_its_dead_letter_can_be_stored(work, trigger)
     assert (row[work.key], row["attempts"], row["lease_token"]) == (message_id, 2, None)
     work.drain_repeatedly(1)
     assert sorted(work.payloads) == ["bad", "bad", "good"]
-    assert DeadLetter.objects.get().error_line == "ValueError: attempt 2"
+    assert own(DeadLetter).get().error_line == "ValueError: attempt 2"
 
 
 @pytest.mark.parametrize(("max_length", "ending"), [(600, "declined"), (50, "could not be recorded.")])
@@ -47,7 +48,7 @@ def test_error_that_the_database_rejects_is_shortened(inbox, sql, max_length, en
     inbox.put()
     inbox.drain()
 
-    assert DeadLetter.objects.get().error_text.endswith(ending)
+    assert own(DeadLetter).get().error_text.endswith(ending)
 
 
 def test_exhausted_message_stays_queued_without_a_store(inbox, configure):
@@ -65,12 +66,12 @@ def test_unreadable_payloads_that_fill_a_claim_are_dead_lettered_without_an_atte
     for _ in range(3):
         work.put(stream=stream)
     table = "wh_event_store" if work.source == PERSPECTIVES else work.source
-    sql(f"UPDATE {table} SET envelope_raw = %s", b"\xff")
+    sql(f"UPDATE {table} SET envelope_raw = %s WHERE {is_own(table)}", b"\xff")
     work.put("readable", stream=stream)
     work.drain()
 
     assert work.payloads == ["readable"]
-    assert list(DeadLetter.objects.values_list("cause", "attempts_when_dlq")) == [(Cause.UNREADABLE, 0)] * 3
+    assert list(own(DeadLetter).values_list("cause", "attempts_when_dlq")) == [(Cause.UNREADABLE, 0)] * 3
 
 
 def test_large_bodies_are_loaded_one_at_a_time(work, configure, monkeypatch):
@@ -104,7 +105,7 @@ def test_unknown_type_is_dead_lettered_after_the_grace_period(inbox):
     exceed_grace_period()
     inbox.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (message_id, Cause.NO_HANDLER, 0)
     assert "test.Removed" in letter.error_text
     assert inbox.payloads == []  # The letter blocks its stream.
@@ -125,19 +126,19 @@ def test_recovered_letter_is_dead_lettered_again_if_it_still_has_no_handler(inbo
     configure(UNHANDLED_GRACE_SECONDS=0)
     send("test.Removed", 0)
     inbox.drain()
-    recover(DeadLetter.objects.get().pk, "ann")
+    recover(own(DeadLetter).get().pk, "ann")
     inbox.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.occurrence_count, letter.recovery_status) == (2, RecoveryStatus.PENDING)
 
 
 def test_many_unknown_types_do_not_delay_known_ones(inbox):
     send_many([NewMessage(type=f"a.{number}", payload=0) for number in range(30)])
     letters_at_call = []
-    inbox.side_effect = lambda call: letters_at_call.append(DeadLetter.objects.count())
+    inbox.side_effect = lambda call: letters_at_call.append(own(DeadLetter).count())
     inbox.put()
     exceed_grace_period()
     inbox.drain()
 
-    assert (letters_at_call, DeadLetter.objects.count()) == ([0], 30)
+    assert (letters_at_call, own(DeadLetter).count()) == ([0], 30)

@@ -16,8 +16,9 @@ from queues.store import claims
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, create_driver
 from tests.support.threads import TIMEOUT
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def raise_once(payload, error):
@@ -97,7 +98,7 @@ def test_stream_continues_after_a_dead_letter(work):
         work.put(number, stream="s")
     work.drain()
 
-    assert (work.payloads, DeadLetter.objects.count()) == ([0, 1, 2], 1)
+    assert (work.payloads, own(DeadLetter).count()) == ([0, 1, 2], 1)
 
 
 def test_stream_longer_than_a_claim_is_delivered_in_order(work, configure):
@@ -148,7 +149,7 @@ def test_message_recovered_during_a_claim_runs_before_unclaimed_messages(work, p
     work.drain()
     work.put("claimed", stream="s")
     with paused_claim(work) as claim:
-        recover(DeadLetter.objects.get().pk, "ann")
+        recover(own(DeadLetter).get().pk, "ann")
         work.put("unclaimed", stream="s")
     assert work.claim()[0] == []
     claim.result()[1].release_all()
@@ -206,12 +207,13 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
             work.put(payload, stream=None if payload[0] == "-" else payload[0])
 
     def interfere():
-        for letter in DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING):
+        for letter in own(DeadLetter).filter(recovery_status=RecoveryStatus.PENDING):
             recover(letter.pk, "ann")
         for table in (work.source, "wh_streams"):
             sql(
                 f"UPDATE {table} SET lease_expiry = now() WHERE ctid IN"
-                f" (SELECT ctid FROM {table} WHERE lease_token IS NOT NULL AND random() < 0.1 FOR UPDATE SKIP LOCKED)"
+                f" (SELECT ctid FROM {table} WHERE lease_token IS NOT NULL AND {is_own(table)}"
+                " AND random() < 0.1 FOR UPDATE SKIP LOCKED)"
             )
         if len(effects()) >= len(payloads):
             finished.set()
@@ -226,4 +228,4 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
     for stream in "abcde":
         assert [payload for payload in written if payload[0] == stream] == [f"{stream}{n}" for n in range(8)]
     assert work.rows() == []
-    assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.RECOVERED}
+    assert set(own(DeadLetter).values_list("recovery_status", flat=True)) == {RecoveryStatus.RECOVERED}

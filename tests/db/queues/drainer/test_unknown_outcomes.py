@@ -20,8 +20,10 @@ from queues.drainer.loop import drain_inline
 from queues.models import InboxMessage, OutboxMessage
 from tests.support.claims import claim_messages
 from tests.support.connectors import configure_memory_connector
+from tests.support.rows import expire_message_leases
+from tests.support.unrelated import own
 
-pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows", "handlers")]
 
 INTERRUPTIONS = [
     [State.RUNNING],
@@ -59,14 +61,14 @@ def connector(settings, monkeypatch):
 
 
 def expire_leases():
-    for table in (INBOX, OUTBOX, "wh_streams"):
-        execute(f"UPDATE {table} SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL")
+    expire_message_leases(INBOX)
+    expire_message_leases(OUTBOX)
 
 
 def count_warned():
     return sum(
         bool(letter.get_warnings()) and not letter.next_recovery_at
-        for letter in DeadLetter.objects.filter(recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
+        for letter in own(DeadLetter).filter(recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
     )
 
 
@@ -114,15 +116,15 @@ def test_canary_is_judged_by_its_own_limit_and_a_warning_outlasts_later_failures
 
     send("test.N", 1, max_attempts=max_attempts)
     drain_inline(INBOX)
-    recover(DeadLetter.objects.get().pk, actor="olga")
-    InboxMessage.objects.update(max_attempts=1)
+    recover(own(DeadLetter).get().pk, actor="olga")
+    own(InboxMessage).update(max_attempts=1)
     crash(INBOX, [State.UNRECORDED])
     drain_inline(INBOX)
-    assert (count_warned(), InboxMessage.objects.count()) == (warned, 0)
+    assert (count_warned(), own(InboxMessage).count()) == (warned, 0)
 
-    recover(DeadLetter.objects.get().pk, actor="olga")
+    recover(own(DeadLetter).get().pk, actor="olga")
     drain_inline(INBOX)
-    assert (count_warned(), InboxMessage.objects.count()) == (warned, 0)
+    assert (count_warned(), own(InboxMessage).count()) == (warned, 0)
 
 
 @pytest.mark.parametrize("states", INTERRUPTIONS)
@@ -140,18 +142,18 @@ def test_interrupted_recovery_gets_a_warning_and_unstarted_ones_are_published(cr
 @pytest.mark.parametrize("is_receipt_early", [False, True])
 def test_recovery_of_a_lost_drainer_is_not_published_again(connector, is_receipt_early, max_attempts):
     recover(connector.add().pk, actor="olga")
-    OutboxMessage.objects.update(max_attempts=max_attempts)
-    token = format_token(RecoveryToken.objects.get().secret)
+    own(OutboxMessage).update(max_attempts=max_attempts)
+    token = format_token(own(RecoveryToken).get().secret)
     claim_messages(Queue(OUTBOX))
     expire_leases()
 
     if is_receipt_early:
         confirm_recovery(token)
     drain_inline(OUTBOX)
-    assert (connector.calls, count_warned(), OutboxMessage.objects.count()) == ([], not is_receipt_early, 0)
+    assert (connector.calls, count_warned(), own(OutboxMessage).count()) == ([], not is_receipt_early, 0)
 
     confirm_recovery(token)
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERED
 
 
 @pytest.mark.parametrize("stream", [None, "order"])
@@ -178,7 +180,7 @@ def test_handler_that_is_stopped_after_an_earlier_claim_expired_runs_once(stream
 @pytest.mark.parametrize("is_expired", [False, True])
 def test_stopping_a_claimed_recovery_does_not_publish_it_again(connector, operator, stream_id, is_expired):
     letter = connector.add()
-    DeadLetter.objects.update(stream_id=stream_id)
+    own(DeadLetter).update(stream_id=stream_id)
     recover(letter.pk, actor="olga")
     (row,), _ = claim_messages(Queue(OUTBOX))
     message = {"source": OUTBOX, "message_id": row.message_id, "user": operator}
@@ -225,9 +227,9 @@ def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_handler_unca
 @pytest.mark.parametrize("claim", ["none", "active", "expired"])
 def test_dead_lettering_a_claimed_recovery_gives_a_warning(connector, operator, stream_id, claim):
     letter = connector.add()
-    DeadLetter.objects.update(stream_id=stream_id)
+    own(DeadLetter).update(stream_id=stream_id)
     recover(letter.pk, actor="olga")
-    message = {"source": OUTBOX, "message_id": OutboxMessage.objects.get().pk, "user": operator}
+    message = {"source": OUTBOX, "message_id": own(OutboxMessage).get().pk, "user": operator}
     if claim != "none":
         claim_messages(Queue(OUTBOX))
     if claim == "expired":

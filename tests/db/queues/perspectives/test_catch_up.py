@@ -19,6 +19,8 @@ from queues.upkeep.polling import find_due_sources
 from tests.support.locking import open_connection
 from tests.support.read_models import REFUND, SALE, get_status, sell, sell_with_sql
 
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
+
 
 def test_new_perspective_starts_at_the_first_event(app, independent, monkeypatch):
     monkeypatch.setattr(catch_up, "BATCH_SIZE", 1)

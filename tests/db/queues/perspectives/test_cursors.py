@@ -11,19 +11,20 @@ from queues.perspectives import subscribe
 from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, applied_versions, committed_versions, get_cursor
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def test_event_queued_ahead_of_an_earlier_version_is_dead_lettered(project, sql, independent):
     state = project(independent_streams=independent, after_death="continue")
     append_events("a", 2)
-    sql("UPDATE wh_perspective_events SET position = -position")
+    sql(f"UPDATE wh_perspective_events SET position = -position WHERE {is_own('wh_perspective_events')}")
 
     drain(PERSPECTIVES)
 
     assert (applied_versions(state), get_cursor("a").version) == ([1], 1)
-    assert DeadLetter.objects.count() == 1
+    assert own(DeadLetter).count() == 1
 
 
 def test_cursor_passes_events_of_unsubscribed_types(project):
@@ -53,7 +54,7 @@ def test_failure_leaves_cursor_at_last_applied_event(project, make_events_due):
 @pytest.mark.parametrize("contested_version", [1, 2])
 def test_event_applied_concurrently_elsewhere_is_rolled_back(handlers, make_events_due, contested_version):
     def advance_cursor():
-        PerspectiveCursor.objects.update_or_create(
+        own(PerspectiveCursor).update_or_create(
             stream_id=stream_uuid("a"), perspective_name="totals", defaults={"version": contested_version}
         )
 
@@ -71,4 +72,4 @@ def test_event_applied_concurrently_elsewhere_is_rolled_back(handlers, make_even
 
     assert committed_versions() == [version for version in (1, 2, 3) if version != contested_version]
     assert get_cursor("a").version == 3
-    assert not PerspectiveEvent.objects.exists()
+    assert not own(PerspectiveEvent).exists()

@@ -11,8 +11,9 @@ from queues.core.outcomes import Cause
 from queues.models import InboxMessage, PerspectiveCursor
 from tests.support.draining import drain
 from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_versions, get_cursor
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def test_letter_is_recovered_when_its_event_is_applied(project):
@@ -21,7 +22,7 @@ def test_letter_is_recovered_when_its_event_is_applied(project):
     event = append_event("a", "test.Happened", UNREPRESENTABLE)
     drain(PERSPECTIVES)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.source_table, letter.perspective_name, letter.message_type) == (
         PERSPECTIVES, "totals", "test.Happened",
     )  # fmt: skip
@@ -46,7 +47,7 @@ def test_overtaken_event_is_skipped_with_a_reason(project):
     for number in range(3):
         append_event("a", "test.Happened", number)
     drain(PERSPECTIVES)
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     state["raises"].clear()
     recover(letter.dead_letter_id, "ann")
     drain(PERSPECTIVES)
@@ -71,7 +72,7 @@ def drain_with_failures(state, *, failing, count=4):
 
 def recover_version(version):
     """Recover the event with this version, drain, and return its letter's status."""
-    letters = DeadLetter.objects.all()
+    letters = own(DeadLetter)
     (letter,) = [letter for letter in letters if json.loads(letter.envelope)["event_data"] == version - 1]
     assert recover(letter.dead_letter_id, "ann") == "sent"
     drain(PERSPECTIVES)
@@ -86,21 +87,21 @@ def test_commutative_projection_applies_event_out_of_order(project):
     assert recover_version(2) == RecoveryStatus.RECOVERED
 
     assert applied_versions(state) == [1, 3, 4, 2]
-    assert PerspectiveCursor.objects.get().version == 4
+    assert own(PerspectiveCursor).get().version == 4
 
 
 def test_rewind_reapplies_all_except_dead_lettered_events(project):
     rewound = []
     state = project(after_death="continue", rewind=rewound.append)
     drain_with_failures(state, failing=[1, 3])
-    stream = PerspectiveCursor.objects.get().stream_id
+    stream = own(PerspectiveCursor).get().stream_id
 
     assert recover_version(3) == RecoveryStatus.RECOVERED
     assert (rewound, applied_versions(state)) == ([stream], [2, 4, 2, 3, 4])
 
     assert recover_version(1) == RecoveryStatus.RECOVERED
     assert (rewound, applied_versions(state)[-4:]) == ([stream, stream], [1, 2, 3, 4])
-    assert PerspectiveCursor.objects.get().version == 4
+    assert own(PerspectiveCursor).get().version == 4
 
 
 def test_failed_rewind_is_rolled_back(project):
@@ -110,12 +111,12 @@ def test_failed_rewind_is_rolled_back(project):
 
     state = project(after_death="continue", rewind=failing_rewind)
     drain_with_failures(state, failing=[1])
-    effects = InboxMessage.objects.count()
+    effects = own(InboxMessage).count()
 
     assert recover_version(1) == RecoveryStatus.PENDING
 
     assert applied_versions(state) == [2, 3, 4]
-    assert InboxMessage.objects.count() == effects
+    assert own(InboxMessage).count() == effects
 
 
 def test_dead_lettered_event_blocks_its_stream_by_default(project):
@@ -131,7 +132,7 @@ def test_dead_lettered_event_blocks_its_stream_by_default(project):
 def test_skipping_an_applied_event_unblocks_its_stream(project):
     state = project()
     drain_with_failures(state, failing=[2])
-    PerspectiveCursor.objects.update(version=2)
+    own(PerspectiveCursor).update(version=2)
 
     assert recover_version(2) == RecoveryStatus.HELD
 
@@ -141,7 +142,7 @@ def test_skipping_an_applied_event_unblocks_its_stream(project):
 def test_applied_event_is_skipped_on_every_recovery(project):
     state = project(commutative=True)
     drain_with_failures(state, failing=[2])
-    PerspectiveCursor.objects.update(version=2)
+    own(PerspectiveCursor).update(version=2)
 
     assert [recover_version(2), recover_version(2)] == [RecoveryStatus.HELD] * 2
 

@@ -24,6 +24,9 @@ from tests.support.claims import claim_messages
 from tests.support.html import select_one
 from tests.support.locking import open_connection
 from tests.support.read_models import SALE, get_status, give_up, purge, sell, sell_with_sql
+from tests.support.unrelated import own
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 
 def reset():
@@ -134,7 +137,7 @@ def test_letter_keeps_its_place_when_the_perspective_becomes_sequential_and_is_r
     assert (app.read(), get_status().state) == ([1], State.BLOCKED)
 
     app.broken.clear()
-    recover(DeadLetter.objects.get().pk, "ann")
+    recover(own(DeadLetter).get().pk, "ann")
     drain()
     assert (app.read(), get_status().state) == ([1, 2, 3, 4], State.UP_TO_DATE)
 
@@ -144,7 +147,7 @@ def test_rollback_to_an_undeclared_build_stays_sequential(app):
     app.deploy(app.declare(independent=None))
     sell(1)
 
-    assert PerspectiveEvent.objects.get().stream_id == ALL_STREAMS
+    assert own(PerspectiveEvent).get().stream_id == ALL_STREAMS
     with pytest.raises(CommandError, match="independent_streams"):
         call_command("queues", "rebuild", "sales")
 
@@ -157,7 +160,7 @@ def test_overtaken_event_asks_for_a_rebuild(app):
     assert get_status().state == State.DEAD_LETTERS
 
     app.broken.clear()
-    recover(DeadLetter.objects.get().pk, "ann")
+    recover(own(DeadLetter).get().pk, "ann")
     drain()
     assert (app.read(), get_status().state) == ([2, 1], State.NEEDS_REBUILD)
 
@@ -184,8 +187,8 @@ def test_given_up_event_stays_out_of_a_rebuild_after_its_letter_is_purged(app, i
     app.broken = {5000}
     sell(100, 5000, 1, stream="a")
     drain()
-    give_up(DeadLetter.objects.get())
-    purge(DeadLetter.objects.get())
+    give_up(own(DeadLetter).get())
+    purge(own(DeadLetter).get())
     drain()
     app.broken.clear()
 
@@ -204,7 +207,7 @@ def test_recovery_during_a_rebuild_may_be_a_deploy_if_builds_have_no_names(app, 
     drain()
 
     app.broken.clear()
-    recover(DeadLetter.objects.get().pk, "ann")
+    recover(own(DeadLetter).get().pk, "ann")
     drain()
 
     assert get_status().state == state
@@ -229,7 +232,7 @@ def test_status_names_the_event_that_holds_up_the_others(db, project):
     drain()
     assert get_status("totals").state == State.RETRYING
 
-    controls.stop(PERSPECTIVES, PerspectiveEvent.objects.get().pk)
+    controls.stop(PERSPECTIVES, own(PerspectiveEvent).get().pk)
     assert get_status("totals").states == [State.EVENT_STOPPED]
 
 
@@ -241,7 +244,7 @@ def test_letter_is_found_by_the_stream_of_its_event(app, admin_client):
 
     pages = [admin_client.get(reverse("deadletters:letter_list"), {"stream": name}) for name in ("order-1", "order-2")]
 
-    assert [str(DeadLetter.objects.get().pk) in page.text for page in pages] == [True, False]
+    assert [str(own(DeadLetter).get().pk) in page.text for page in pages] == [True, False]
 
 
 @pytest.mark.parametrize("is_purged", [False, True])
@@ -252,7 +255,7 @@ def test_event_that_was_given_up_is_counted_even_after_a_rebuild(app, is_purged)
     drain()
     assert get_status().given_up == 0
 
-    give_up(letter := DeadLetter.objects.get())
+    give_up(letter := own(DeadLetter).get())
     if is_purged:
         purge(letter)
     app.broken.clear()
@@ -270,7 +273,7 @@ def test_queues_page_counts_only_the_events_that_were_given_up_and_links_to_thei
     app.broken = {1, 2, 3}
     sell(1, 2, 3)
     drain()
-    *given_up, unresolved = DeadLetter.objects.all()
+    *given_up, unresolved = own(DeadLetter)
     for letter in given_up:
         give_up(letter)
 

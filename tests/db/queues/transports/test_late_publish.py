@@ -19,8 +19,9 @@ from tests.support.editing import edit
 from tests.support.factories import create_user
 from tests.support.sources import DESTINATION, create_driver
 from tests.support.triage import set_disposition
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture
@@ -35,15 +36,22 @@ def lose_lease(sql):
     """Return a function that takes the claimed message away, and by default lets it die."""
 
     def take_over(*, dies=True):
-        sql("UPDATE wh_streams SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL")
-        sql("UPDATE wh_outbox SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL")
+        sql(
+            "UPDATE wh_streams SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL"
+            f" WHERE {is_own('wh_streams')}"
+        )
+        sql(
+            "UPDATE wh_outbox SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL"
+            f" WHERE {is_own('wh_outbox')}"
+        )
         if dies:
             sql(
                 "SELECT deadletters_move_batch('wh_outbox', jsonb_build_array(jsonb_build_object("
                 " 'source_id', message_id, 'failure_reason', 1, 'cause', 'attempts_exhausted', 'blocks_stream', true)),"
-                " NULL, 'build') FROM (SELECT * FROM wh_outbox ORDER BY position LIMIT 1) head"
+                f" NULL, 'build') FROM"
+                f" (SELECT * FROM wh_outbox WHERE {is_own('wh_outbox')} ORDER BY position LIMIT 1) head"
             )
-            return DeadLetter.objects.get()
+            return own(DeadLetter).get()
         return None
 
     return take_over
@@ -64,7 +72,7 @@ def test_late_publish_closes_its_letter_and_is_not_repeated(outbox, lose_lease, 
         outbox.put(number, stream="s")
     outbox.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.REDELIVERED, None)
     assert (outbox.payloads, outbox.rows()) == ([0, 1], [])
     assert get_stats().adds_up
@@ -85,7 +93,7 @@ def test_late_publish_does_not_close_an_edited_letter(outbox, lose_lease):
     outbox.put()
     outbox.drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.HELD, None)
 
 
@@ -102,7 +110,7 @@ def test_late_redelivery_closes_an_imported_letter(settings, lose_lease, monkeyp
     monkeypatch.setattr(connector, "redeliver", redeliver)
     letter = recover_and_drain(connector.add(), create_user("olga", "Operators"))
 
-    assert (letter.recovery_status, len(calls), OutboxMessage.objects.count()) == (RecoveryStatus.REDELIVERED, 1, 0)
+    assert (letter.recovery_status, len(calls), own(OutboxMessage).count()) == (RecoveryStatus.REDELIVERED, 1, 0)
 
 
 def leave_journal(outbox, directory, state):
@@ -120,7 +128,7 @@ def test_publish_that_only_the_journal_knows_closes_its_letter(outbox, lose_leas
     lose_lease()
     recover_crashed_drains()
 
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.REDELIVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.REDELIVERED
 
 
 def test_unconfirmed_publish_is_not_refunded_after_a_crash(outbox, tmp_path):
@@ -128,4 +136,4 @@ def test_unconfirmed_publish_is_not_refunded_after_a_crash(outbox, tmp_path):
     leave_journal(outbox, tmp_path, State.UNCONFIRMED)
     recover_crashed_drains()
 
-    assert PublishUnconfirmed.__name__ in DeadLetter.objects.get().error_text
+    assert PublishUnconfirmed.__name__ in own(DeadLetter).get().error_text

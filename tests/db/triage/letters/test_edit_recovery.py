@@ -16,8 +16,9 @@ from queues.upkeep import deduplication
 from tests.support.draining import drain
 from tests.support.editing import edit, restore, set_raw
 from tests.support.factories import create_letter
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture
@@ -37,14 +38,14 @@ def received(handlers):
 def dead_letter_order(message_id=None):
     send("test.Order", {"order": 42}, stream="s", message_id=message_id)
     drain()
-    return DeadLetter.objects.get()
+    return own(DeadLetter).get()
 
 
 def test_edited_message_gets_a_new_id_and_records_the_original(received, lead, inbox_row):
     letter = dead_letter_order()
     original = letter.source_id
     edit(letter, '{"order": 43}', lead)
-    new = DeadLetterPayload.objects.get(version=2).message_id
+    new = own(DeadLetterPayload).get(version=2).message_id
 
     assert recover(letter.pk, "ann") is RecoverResult.SENT
     row = inbox_row(new)
@@ -64,7 +65,7 @@ def test_edited_message_that_fails_again_keeps_its_id_and_letter(received, lead)
     recover(letter.pk, "ann")
     drain()
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert (letter.occurrence_count, letter.original_id, letter.edited_version) == (2, original, 2)
     edited_id = letter.source_id
     recover(letter.pk, "ann")
@@ -82,7 +83,7 @@ def test_restored_original_is_sent_under_the_original_id(received, lead, sql):
     restore(letter, 1, lead)
     recover(letter.pk, "ann")
 
-    row = sql("SELECT message_id, metadata FROM wh_inbox")[0]
+    row = sql(f"SELECT message_id, metadata FROM wh_inbox WHERE {is_own('wh_inbox')}")[0]
     assert row["message_id"] == original
     assert "original_id" not in json.loads(row["metadata"])
     letter.refresh_from_db()
@@ -94,7 +95,7 @@ def test_unedited_message_keeps_its_id(received):
     recover(letter.pk, "ann")
     drain()
 
-    again = DeadLetter.objects.get()
+    again = own(DeadLetter).get()
     assert (again.source_id, again.original_id) == (letter.source_id, None)
 
 
@@ -130,7 +131,10 @@ def test_edited_outbox_message_is_published_under_its_new_id(lead, sql):
     edit(letter, '{"order": 43}', lead)
     recover(letter.pk, "ann")
 
-    row = sql("SELECT message_id, destination, event_data::text AS body, metadata::text AS meta FROM wh_outbox")[0]
+    row = sql(
+        "SELECT message_id, destination, event_data::text AS body, metadata::text AS meta FROM wh_outbox"
+        f" WHERE {is_own('wh_outbox')}"
+    )[0]
     assert (row["destination"], json.loads(row["body"])) == ("shop.eu", {"order": 43})
     assert row["message_id"] != letter.source_id
     assert json.loads(row["meta"])["original_id"] == str(letter.source_id)
@@ -157,7 +161,7 @@ def test_unreadable_broker_message_is_handled_after_an_edit(handlers, lead, sql)
     drain()
 
     assert messages == [{"order": 43}]
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERED
 
 
 def test_both_ids_find_the_letter(received, lead):

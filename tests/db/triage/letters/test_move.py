@@ -12,7 +12,10 @@ from queues import NewMessage, send, send_many
 from queues.models import InboxMessage
 from tests.support.locking import run_concurrently
 from tests.support.rows import INSTANCE_ID, move_with_sql
+from tests.support.unrelated import is_own, own
 from tests.support.workers import database_url
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 
 @pytest.mark.django_db
@@ -31,17 +34,17 @@ def test_seven_argument_call_moves_a_row_inserted_by_sql(sql):
         INSTANCE_ID,
     )
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert moved["id"] == letter.dead_letter_id == letter_id
     assert (letter.source_id, letter.attempts_when_dlq, letter.failure_reason) == (message_id, 11, 2)
     assert (letter.error_text, letter.generation, letter.recovery_status) == ("boom", "build-1", 0)
-    assert sql("SELECT count(*) AS n FROM wh_inbox") == [{"n": 0}]
+    assert sql(f"SELECT count(*) AS n FROM wh_inbox WHERE {is_own('wh_inbox')}") == [{"n": 0}]
 
 
 @pytest.mark.django_db
 def test_missing_row_returns_null():
     assert move_with_sql(uuid.uuid4()) is None
-    assert not DeadLetter.objects.exists()
+    assert not own(DeadLetter).exists()
 
 
 @pytest.mark.django_db
@@ -51,7 +54,7 @@ def test_unknown_source_table_raises():
     with pytest.raises(DatabaseError, match="unknown source table 'wh_nowhere'"), transaction.atomic():
         move_with_sql(message_id, source="wh_nowhere")
 
-    assert not DeadLetter.objects.exists()
+    assert not own(DeadLetter).exists()
 
 
 @pytest.mark.django_db
@@ -60,7 +63,7 @@ def test_null_and_empty_errors_are_preserved():
     move_with_sql(missing, error=None)
     move_with_sql(empty, error="")
 
-    texts = {letter.source_id: (letter.error_text, letter.error_line) for letter in DeadLetter.objects.all()}
+    texts = {letter.source_id: (letter.error_text, letter.error_line) for letter in own(DeadLetter)}
     assert texts == {missing: (None, None), empty: ("", "")}
 
 
@@ -69,7 +72,8 @@ def test_row_leased_by_another_instance_is_moved_only_by_force(sql):
     message_id = send("test.Any", {}).message_id
     sql(
         "UPDATE wh_inbox SET lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 minute',"
-        " instance_id = gen_random_uuid()"
+        " instance_id = gen_random_uuid() WHERE message_id = %s",
+        message_id,
     )
 
     assert move_with_sql(message_id) is None
@@ -82,9 +86,9 @@ def test_concurrent_moves_create_one_letter():
 
     results = run_concurrently(*[lambda: transaction.atomic(move_with_sql)(message_id)] * 2)
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert sorted(results, key=str) == sorted([letter.dead_letter_id, None], key=str)
-    assert Occurrence.objects.count() == 1
+    assert own(Occurrence).count() == 1
 
 
 @transaction.atomic
@@ -98,15 +102,15 @@ def run_with_short_timeout(action):
 def test_cancelled_move_keeps_the_row():
     message_id = send("test.Any", {}).message_id
     with psycopg.connect(database_url()) as other:
-        other.execute("SELECT 1 FROM wh_inbox FOR UPDATE")
+        other.execute(f"SELECT 1 FROM wh_inbox WHERE {is_own('wh_inbox')} FOR UPDATE")
         with pytest.raises(OperationalError, match="statement timeout"):
             run_with_short_timeout(lambda: move_with_sql(message_id))
         other.rollback()
 
-    assert InboxMessage.objects.count() == 1
-    assert not DeadLetter.objects.exists()
-    assert not Occurrence.objects.exists()
-    assert move_with_sql(message_id) == DeadLetter.objects.get().pk
+    assert own(InboxMessage).count() == 1
+    assert not own(DeadLetter).exists()
+    assert not own(Occurrence).exists()
+    assert move_with_sql(message_id) == own(DeadLetter).get().pk
 
 
 @pytest.mark.django_db
@@ -119,7 +123,7 @@ def test_batch_returns_only_the_moved_rows(sql):
     moved = sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, %s, 'g')", json.dumps(moves), INSTANCE_ID)
 
     assert {row["source_id"] for row in moved} == set(ids)
-    assert DeadLetter.objects.count() == 3
+    assert own(DeadLetter).count() == 3
 
 
 @pytest.mark.django_db
@@ -133,13 +137,14 @@ def test_recovery_restores_every_column(sql):
         " error = 'last', failure_detail = '{\"detail\": {\"a\": 1}}', failure_reason = 8, source_commit_sequence = 77,"
         " source_service_id = gen_random_uuid(), chain_emitted_at = now(),"
         " envelope_raw = '\\x00ff', received_at = now() - interval '1 day'"
+        f" WHERE {is_own('wh_inbox')}"
     )
-    (before,) = sql("SELECT * FROM wh_inbox")
+    (before,) = sql(f"SELECT * FROM wh_inbox WHERE {is_own('wh_inbox')}")
     letter_id = move_with_sql(message_id)
 
     assert sql("SELECT recover_dead_letter(%s, 'me') AS code", letter_id) == [{"code": "sent"}]
 
-    (after,) = sql("SELECT * FROM wh_inbox")
+    (after,) = sql(f"SELECT * FROM wh_inbox WHERE {is_own('wh_inbox')}")
     reset = {
         "attempts": 0,
         "delays": 0,
@@ -163,4 +168,4 @@ def test_json_null_payload_survives_move_and_recovery(sql):
 
     sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
 
-    assert sql("SELECT event_data::text AS data FROM wh_inbox") == [{"data": "null"}]
+    assert sql(f"SELECT event_data::text AS data FROM wh_inbox WHERE {is_own('wh_inbox')}") == [{"data": "null"}]

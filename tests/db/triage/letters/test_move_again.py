@@ -18,8 +18,9 @@ from queues.core.dead_letters import FailedMessage
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.locking import wait_for_lock_waiter
 from tests.support.rows import INSTANCE_ID, get_only_row, insert_row, move_with_sql
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def fail_again(letter_id, *, generation="build-1", error="boom"):
@@ -33,7 +34,7 @@ def fail_again(letter_id, *, generation="build-1", error="boom"):
 
 def recover_as_scheduler(letter_id):
     update_groups()
-    DeadLetter.objects.update(next_recovery_at=Now())
+    own(DeadLetter).update(next_recovery_at=Now())
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, 'schedule', p_scheduled => true)", [letter_id])
 
@@ -44,11 +45,11 @@ def test_only_scheduled_recoveries_count_towards_the_limit():
     for count in (1, 2, 3):
         recover_as_scheduler(letter_id)
         fail_again(letter_id)
-        assert DeadLetter.objects.get().recovery_attempts == count
+        assert own(DeadLetter).get().recovery_attempts == count
 
     recover(letter_id, "ann")
     fail_again(letter_id)
-    assert DeadLetter.objects.get().recovery_attempts == 3, "a manual recovery does not count"
+    assert own(DeadLetter).get().recovery_attempts == 3, "a manual recovery does not count"
 
 
 @pytest.mark.parametrize(
@@ -63,29 +64,29 @@ def test_outcome_compares_fingerprint_and_cause(second, outcome):
     letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
 
-    move_with_sql(DeadLetter.objects.get().source_id, **second)
+    move_with_sql(own(DeadLetter).get().source_id, **second)
 
-    assert Occurrence.objects.get(number=1).outcome == outcome
+    assert own(Occurrence).get(number=1).outcome == outcome
 
 
 def test_missing_handler_counts_as_a_different_failure():
     letter_id = move_with_sql(insert_row("wh_inbox"), error="no handler", cause="no_handler")
     recover(letter_id, "ann")
 
-    move_with_sql(DeadLetter.objects.get().source_id, error="no handler", cause="no_handler")
+    move_with_sql(own(DeadLetter).get().source_id, error="no handler", cause="no_handler")
 
-    assert Occurrence.objects.get(number=1).outcome == "failed_differently"
+    assert own(Occurrence).get(number=1).outcome == "failed_differently"
 
 
 def test_fingerprints_are_compared_at_the_same_version():
     letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
-    source_id = DeadLetter.objects.get().source_id
+    source_id = own(DeadLetter).get().source_id
 
     move_with_store(source_id, Failure(message="Boom: order 18"))
 
-    assert DeadLetter.objects.get().error_fingerprint_version == 4
-    assert Occurrence.objects.get(number=1).outcome == "failed_again"
+    assert own(DeadLetter).get().error_fingerprint_version == 4
+    assert own(Occurrence).get(number=1).outcome == "failed_again"
 
 
 def move_with_store(source_id, failure, **changes):
@@ -115,7 +116,7 @@ def move_with_store(source_id, failure, **changes):
 def test_store_omits_a_message_that_is_gone():
     source_id = insert_row("wh_inbox")
 
-    assert move_with_store(source_id, Failure(message="x")) == {source_id: DeadLetter.objects.get().pk}
+    assert move_with_store(source_id, Failure(message="x")) == {source_id: own(DeadLetter).get().pk}
     assert move_with_store(source_id, Failure(message="x")) == {}
 
 
@@ -123,7 +124,7 @@ def test_store_omits_a_message_that_is_gone():
 def test_store_requires_a_source_and_a_generation(missing):
     with pytest.raises(ValueError, match="source and a generation"):
         move_with_store(insert_row("wh_inbox"), Failure(message="x"), **{missing: ""})
-    assert not DeadLetter.objects.exists()
+    assert not own(DeadLetter).exists()
 
 
 def test_letter_id_of_another_message_is_not_reused():
@@ -133,7 +134,7 @@ def test_letter_id_of_another_message_is_not_reused():
     other_id = move_to_letter_id(letter_id, second)
 
     assert other_id not in (None, letter_id)
-    assert set(DeadLetter.objects.values_list("dead_letter_id", "source_id", "occurrence_count")) == {
+    assert set(own(DeadLetter).values_list("dead_letter_id", "source_id", "occurrence_count")) == {
         (letter_id, first, 1),
         (other_id, second, 1),
     }
@@ -168,7 +169,7 @@ def test_concurrent_moves_with_the_same_letter_id_lose_no_message(sql):
     thread.join(20)
     second.join(20)
 
-    assert list(DeadLetter.objects.values_list("source_id", flat=True)) == [messages[0]]
+    assert list(own(DeadLetter).values_list("source_id", flat=True)) == [messages[0]]
     assert get_only_row("wh_inbox")["message_id"] == messages[1]
 
 
@@ -187,20 +188,20 @@ def test_letter_keeps_the_subjects_of_all_its_failures(sql):
     detail = json.dumps({"subjects": [{"type": "order", "id": "42"}]})
     letter_id = move_with_sql(insert_row("wh_inbox", failure_detail=detail))
     recover(letter_id, "ann")
-    move_with_sql(DeadLetter.objects.get().source_id, cause="no_handler")
-    assert [subject.id for subject in DeadLetterSubject.objects.all()] == ["42"]
+    move_with_sql(own(DeadLetter).get().source_id, cause="no_handler")
+    assert [subject.id for subject in own(DeadLetterSubject)] == ["42"]
 
     recover(letter_id, "ann")
-    sql("UPDATE wh_inbox SET failure_detail = %s", detail.replace("42", "43"))
-    move_with_sql(DeadLetter.objects.get().source_id)
-    assert [subject.id for subject in DeadLetterSubject.objects.order_by("position")] == ["42", "43"]
+    sql(f"UPDATE wh_inbox SET failure_detail = %s WHERE {is_own('wh_inbox')}", detail.replace("42", "43"))
+    move_with_sql(own(DeadLetter).get().source_id)
+    assert [subject.id for subject in own(DeadLetterSubject).order_by("position")] == ["42", "43"]
 
 
 def test_new_failure_clears_the_previous_retry_time(sql):
     letter_id = move_with_sql(insert_row("wh_inbox"), cause="operator")
     recover(letter_id, "ann")
-    sql("UPDATE wh_dead_letters SET next_recovery_at = now()")
+    sql(f"UPDATE wh_dead_letters SET next_recovery_at = now() WHERE {is_own('wh_dead_letters')}")
 
-    move_with_sql(DeadLetter.objects.get().source_id, cause="operator")
+    move_with_sql(own(DeadLetter).get().source_id, cause="operator")
 
-    assert DeadLetter.objects.get().next_recovery_at is None
+    assert own(DeadLetter).get().next_recovery_at is None

@@ -18,8 +18,9 @@ from tests.support.rows import (
     move_with_sql,
     store_event,
 )
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -28,14 +29,14 @@ def test_seven_argument_call_moves_a_row(source, sql):
 
     letter_id = move_with_sql(source_id, source=source, error="boom")
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert letter.dead_letter_id == letter_id
     assert (letter.source_table, letter.source_id, letter.stream_id) == (source, source_id, uuid.UUID(int=9))
     assert (letter.failure_reason, letter.error_text, letter.attempts_when_dlq) == (2, "boom", 7)
     assert (letter.generation, letter.dead_lettered_by) == ("build-1", INSTANCE_ID)
     assert (letter.recovery_status, letter.recovery_attempts) == (0, 0)
     assert letter.next_recovery_at > letter.dead_lettered_at, "an automatic recovery is scheduled"
-    assert sql(f"SELECT count(*) AS n FROM {source}") == [{"n": 0}]
+    assert sql(f"SELECT count(*) AS n FROM {source} WHERE {is_own(source)}") == [{"n": 0}]
 
 
 def test_source_specific_columns_are_preserved():
@@ -43,7 +44,7 @@ def test_source_specific_columns_are_preserved():
     for source in SOURCES:
         move_with_sql(insert_row(source), source=source)
 
-    inbox, outbox, perspective = (DeadLetter.objects.get(source_table=source) for source in SOURCES)
+    inbox, outbox, perspective = (own(DeadLetter).get(source_table=source) for source in SOURCES)
     assert (inbox.message_type, inbox.destination, inbox.perspective_name) == ("by.Hand", None, None)
     assert (outbox.message_type, outbox.destination, outbox.perspective_name) == ("by.Hand", "bank", None)
     assert (perspective.destination, perspective.perspective_name) == (None, "totals")
@@ -56,7 +57,7 @@ def test_source_specific_columns_are_preserved():
 def test_perspective_row_without_its_event_gets_a_generic_type():
     move_with_sql(insert_row("wh_perspective_events"), source="wh_perspective_events")
 
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     assert letter.message_type == "perspective_event"
     assert json.loads(letter.envelope)["event_id"] == str(uuid.UUID(int=5))
 
@@ -80,7 +81,7 @@ def test_perspective_row_without_its_event_gets_a_generic_type():
 def test_stored_error_is_appended_to_the_callers_text(source, stored, error, expected):
     move_with_sql(insert_row(source, error=stored), source=source, error=error)
 
-    assert DeadLetter.objects.get().error_text == expected
+    assert own(DeadLetter).get().error_text == expected
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -88,16 +89,16 @@ def test_stored_subjects_are_copied_to_the_letter(source):
     detail = {"subjects": [{"type": "order", "id": "42"}, {"type": "order", "id": "42"}], "detail": {"n": 1}}
     move_with_sql(insert_row(source, failure_detail=json.dumps(detail)), source=source)
 
-    assert [(s.type, s.id) for s in DeadLetterSubject.objects.all()] == [("order", "42")]
-    assert DeadLetter.objects.get().failure_detail == detail
+    assert [(s.type, s.id) for s in own(DeadLetterSubject)] == [("order", "42")]
+    assert own(DeadLetter).get().failure_detail == detail
 
 
 def test_malformed_subjects_are_ignored():
     move_with_sql(insert_row("wh_inbox", failure_detail='{"subjects": [1, {"type": "a"}, "x"]}'))
     move_with_sql(insert_row("wh_inbox", failure_detail='{"subjects": 5}'))
 
-    assert DeadLetter.objects.count() == 2
-    assert not DeadLetterSubject.objects.exists()
+    assert own(DeadLetter).count() == 2
+    assert not own(DeadLetterSubject).exists()
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -144,7 +145,7 @@ def test_already_queued_perspective_event_is_a_conflict(sql):
     insert_row(source)  # A different id for the same stream, perspective and event.
 
     assert recover(letter_id, "ann") is RecoverResult.CONFLICT
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.PENDING
 
 
 def test_broker_letter_is_recovered_into_the_inbox(sql):
@@ -154,7 +155,7 @@ def test_broker_letter_is_recovered_into_the_inbox(sql):
         " 'shop.Wire', 'orders/all', '{\"event_data\": [1], \"metadata\": {}}', 17, 10, 'g')"
     )
 
-    assert recover(DeadLetter.objects.get().pk, "ann") is RecoverResult.SENT
+    assert recover(own(DeadLetter).get().pk, "ann") is RecoverResult.SENT
     assert (get_only_row("wh_inbox")["message_type"], get_only_row("wh_inbox")["cycle"]) == ("shop.Wire", 2)
 
 
@@ -166,14 +167,14 @@ def test_failed_move_keeps_the_row(sql):
         move_with_sql(source_id, error="boom")
 
     assert get_only_row("wh_inbox")["message_id"] == source_id
-    assert not DeadLetter.objects.exists()
+    assert not own(DeadLetter).exists()
 
 
 def test_at_most_1000_subjects_are_stored(sql):
     detail = {"subjects": [{"type": "order", "id": str(n)} for n in range(1_200)]}
     move_with_sql(insert_row("wh_inbox", failure_detail=json.dumps(detail)))
 
-    assert DeadLetterSubject.objects.count() == 1_000
+    assert own(DeadLetterSubject).count() == 1_000
 
 
 def test_caller_can_move_a_row_that_it_has_leased(sql):
@@ -190,10 +191,10 @@ def test_caller_can_move_a_row_whose_stream_it_has_leased(sql):
     source_id = insert_row("wh_inbox")
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
-    sql(f"UPDATE wh_streams SET {lease}", uuid.uuid4())
+    sql(f"UPDATE wh_streams SET {lease} WHERE {is_own('wh_streams')}", uuid.uuid4())
     assert move_with_sql(source_id) is None
 
-    sql(f"UPDATE wh_streams SET {lease}", INSTANCE_ID)
+    sql(f"UPDATE wh_streams SET {lease} WHERE {is_own('wh_streams')}", INSTANCE_ID)
     assert move_with_sql(source_id) is not None
 
 
@@ -203,6 +204,6 @@ def test_out_of_range_timestamp_is_rejected(time, column, sql):
     move_with_sql(insert_row("wh_inbox"))
 
     with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():
-        sql(f"UPDATE wh_dead_letters SET {column} = %s", time)
+        sql(f"UPDATE wh_dead_letters SET {column} = %s WHERE {is_own('wh_dead_letters')}", time)
     with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():
         insert_row("wh_inbox", received_at=time)

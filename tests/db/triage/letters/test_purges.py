@@ -34,8 +34,9 @@ from queues.models import Stream
 from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user
 from tests.support.locking import run_concurrently, run_in_lock_order
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def purge(user, *letters, **options):
@@ -55,11 +56,11 @@ def test_purge_deletes_dependent_rows_and_keeps_the_audit_log(lead):
     result = purge(lead, letter)
 
     assert (result.purged, result.skipped) == (1, {})
-    assert list(DeadLetter.objects.all()) == [other]
+    assert list(own(DeadLetter)) == [other]
     for model in (Occurrence, DeadLetterSubject):
-        assert set(model.objects.values_list("dead_letter_id", flat=True)) == {other.pk}
-    assert not Note.objects.exists()
-    assert not DeadLetterPayload.objects.exists()
+        assert set(own(model).values_list("dead_letter_id", flat=True)) == {other.pk}
+    assert not own(Note).exists()
+    assert not own(DeadLetterPayload).exists()
     assert set(OperatorAction.objects.values_list("action", flat=True)) == {"note", "edit", "purge"}
     entry = OperatorAction.objects.get(action="purge")
     assert (entry.dead_letter_id, entry.reason) == (letter.pk, "erasure request")
@@ -72,7 +73,7 @@ def test_group_and_subject_counts_stay_exact(lead, sql):
     purge(lead, *letters[:3])
 
     for _ in range(2):
-        assert sql("SELECT sum(n) AS n FROM deadletters_group_totals")[0]["n"] == 3
+        assert sql("SELECT sum(n) AS n FROM deadletters_group_totals")[0]["n"] == DeadLetter.objects.count()
         assert sum(count_by_status("order", "42").values()) == 3
         rollup.roll_up()
 
@@ -87,9 +88,9 @@ def test_subject_notes_are_deleted_with_the_subjects_last_letter(lead):
     note, other_note = add_order_note(lead), add_order_note(lead, "43")
 
     purge(lead, first)
-    assert set(Note.objects.all()) == {note, other_note}
+    assert set(own(Note)) == {note, other_note}
     purge(lead, last)
-    assert set(Note.objects.all()) == {other_note}
+    assert set(own(Note)) == {other_note}
 
 
 @pytest.mark.django_db(transaction=True)
@@ -99,7 +100,7 @@ def test_concurrent_purges_of_the_last_letters_delete_the_subject_notes(lead):
 
     run_in_lock_order(lambda: purge(lead, first), lambda: purge(lead, second))
 
-    assert not Note.objects.exists()
+    assert not own(Note).exists()
 
 
 @pytest.mark.django_db(transaction=True)
@@ -108,7 +109,7 @@ def test_purge_deletes_a_subject_note_that_is_being_added(lead):
 
     run_in_lock_order(lambda: add_order_note(lead), lambda: purge(lead, letter))
 
-    assert not Note.objects.exists()
+    assert not own(Note).exists()
 
 
 def test_recovering_letter_is_skipped(lead):
@@ -116,7 +117,7 @@ def test_recovering_letter_is_skipped(lead):
     recover(letter.pk, "ann")
 
     assert purge(lead, letter).skipped == {letter.pk: SKIP_REASONS["recovering"]}
-    assert DeadLetter.objects.exists()
+    assert own(DeadLetter).exists()
     assert not OperatorAction.objects.exists()
 
 
@@ -130,7 +131,7 @@ def test_letter_in_any_other_status_is_purged(lead, status):
 def get_hold_target(letter, kind):
     if kind == "group":
         rollup.roll_up()
-        return {"group_id": FailureGroup.objects.get().pk}
+        return {"group_id": own(FailureGroup).get().pk}
     return {"dead_letter_id": letter.pk} if kind == "letter" else {"subject_type": "order", "subject_id": "42"}
 
 
@@ -165,7 +166,7 @@ def test_purge_waits_for_a_legal_hold_being_placed(lead):
     _, result = run_in_lock_order(hold.save, lambda: purge(lead, letter))
 
     assert result.skipped == {letter.pk: SKIP_REASONS["legal_hold"]}
-    assert DeadLetter.objects.exists()
+    assert own(DeadLetter).exists()
 
 
 def create_blocking_letter():
@@ -177,20 +178,20 @@ def create_blocking_letter():
     for number in (1, 2):
         send("test.Holds", number, stream="s")
     drain()
-    return DeadLetter.objects.get()
+    return own(DeadLetter).get()
 
 
 def test_blocking_letter_is_purged_only_if_its_stream_is_unblocked(lead, handlers):
     letter = create_blocking_letter()
-    assert Stream.objects.get().held_by == letter.pk
+    assert own(Stream).get().held_by == letter.pk
 
     assert purge(lead, letter).skipped == {letter.pk: SKIP_REASONS["blocks_stream"]}
     assert purge(lead, letter, unblock_streams=True).purged == 1
 
-    assert not Stream.objects.filter(held_by__isnull=False).exists()
+    assert not own(Stream).filter(held_by__isnull=False).exists()
     drain()
-    assert not Stream.objects.exists()
-    assert not DeadLetter.objects.exists()
+    assert not own(Stream).exists()
+    assert not own(DeadLetter).exists()
 
 
 def test_run_skips_a_letter_purged_after_its_snapshot(lead):
@@ -203,7 +204,7 @@ def test_run_skips_a_letter_purged_after_its_snapshot(lead):
 
     items = RecoveryItem.objects.filter(run=run_id).values_list("dead_letter_id", "state")
     assert dict(items) == {letters[0].pk: "skipped", letters[1].pk: "sent"}
-    assert "gone" in RecoveryItem.objects.get(state="skipped").reason
+    assert "gone" in own(RecoveryItem).get(state="skipped").reason
 
 
 def test_batch_reports_each_skipped_letter(lead):
@@ -234,7 +235,7 @@ def test_stale_purge_is_rejected(lead):
 
     with pytest.raises(StaleChange):
         purge(lead, letter, row_version=7)
-    assert DeadLetter.objects.exists()
+    assert own(DeadLetter).exists()
 
 
 @pytest.mark.parametrize("group", ["Operators", "Viewers", None])
@@ -243,7 +244,7 @@ def test_purge_requires_permission(group):
 
     with pytest.raises(PermissionDenied):
         purge(create_user("ann", group), letter)
-    assert DeadLetter.objects.exists()
+    assert own(DeadLetter).exists()
 
 
 def test_id_of_a_purged_letter_is_still_deduplicated(lead, handlers):
@@ -253,7 +254,7 @@ def test_id_of_a_purged_letter_is_still_deduplicated(lead, handlers):
 
     receipt = send("test.Fails", {}, message_id=UUID(int=1))
     drain()
-    purge(lead, DeadLetter.objects.get())
+    purge(lead, own(DeadLetter).get())
 
     assert receipt.is_new
     assert not send("test.Fails", {}, message_id=UUID(int=1)).is_new
@@ -282,5 +283,5 @@ def test_audit_entry_contains_no_payload_or_error(lead):
     entry = OperatorAction.objects.get()
     assert "very private" not in json.dumps([entry.before, entry.after, entry.reason])
     with connection.cursor() as cursor:
-        cursor.execute("SELECT count(*) FROM deadletters_occurrences")
+        cursor.execute(f"SELECT count(*) FROM deadletters_occurrences WHERE {is_own('deadletters_occurrences')}")
         assert cursor.fetchone() == (0,)

@@ -13,8 +13,9 @@ from deadletters.triage.groups import rollup
 from deadletters.triage.groups import services as group_services
 from deadletters.triage.letters import services
 from tests.support.factories import create_letter, create_user
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 FUTURE = datetime(2099, 1, 1, tzinfo=UTC)
 LETTER_CHANGES = {
@@ -35,7 +36,7 @@ GROUP_CHANGES = {
 def group(db):
     create_letter()
     rollup.roll_up()
-    return FailureGroup.objects.get()
+    return own(FailureGroup).get()
 
 
 @pytest.mark.parametrize("column", LETTER_CHANGES)
@@ -82,7 +83,7 @@ def test_triage_makes_a_new_group_ongoing(operator, group):
 @pytest.mark.parametrize(("name", "role"), [("vic", "Viewers"), ("sam", None), (None, None)])
 def test_triage_requires_permission(group, name, role):
     user = AnonymousUser() if name is None else create_user(name, role)
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
 
     with pytest.raises(PermissionDenied):
         services.change_letter(dead_letter_id=letter.pk, user=user, changes={"owner": "x"})
@@ -94,7 +95,7 @@ def test_triage_requires_permission(group, name, role):
 
 
 def test_stale_change_is_rejected(operator, group):
-    letter = DeadLetter.objects.get()
+    letter = own(DeadLetter).get()
     group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "bob"}, row_version=1)
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"}, row_version=1)
 
@@ -102,7 +103,7 @@ def test_stale_change_is_rejected(operator, group):
         group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "eve"}, row_version=1)
     with pytest.raises(StaleChange):
         services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "eve"}, row_version=1)
-    assert FailureGroup.objects.get().owner == DeadLetter.objects.get().owner == "bob"
+    assert own(FailureGroup).get().owner == own(DeadLetter).get().owner == "bob"
 
 
 @pytest.mark.parametrize(
@@ -125,7 +126,7 @@ def test_invalid_change_names_its_field(operator, group, changes):
         group_services.change_group(group_id=group.pk, user=operator, changes=changes)
 
     assert error_field(caught.value) in {*changes, "fixed_in_generation"}
-    assert FailureGroup.objects.get().row_version == 1
+    assert own(FailureGroup).get().row_version == 1
     assert not OperatorAction.objects.exists()
 
 
@@ -133,7 +134,7 @@ def test_group_can_be_fixed_in_a_named_build(operator, group):
     group_services.change_group(
         group_id=group.pk, user=operator, changes={"state": "fixed", "fixed_in_generation": "build-9"}
     )
-    assert FailureGroup.objects.get().state == "fixed"
+    assert own(FailureGroup).get().state == "fixed"
 
 
 def test_unknown_letter_or_group_raises_does_not_exist(operator):
@@ -192,7 +193,7 @@ def test_resubmitted_note_is_not_duplicated(operator):
         description="two",
     )
     assert (result.count, sum(result.skipped.values())) == (1, 1)
-    assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
+    assert OperatorAction.objects.filter(action="note").count() == own(Note).count() == 3
 
     Note.objects.filter(pk=first.pk).update(written_at=first.written_at - timedelta(hours=2))
     assert services.add_note(dead_letter_id=letter.pk, user=operator, text="look at the bank") != first
@@ -210,7 +211,7 @@ def test_repeated_text_is_a_new_note_after_another_note_or_a_delay(operator, gro
 
 
 def get_operator(letter):
-    return DeadLetter.objects.values_list("operator_actor", "operator_notes").get(pk=letter.pk)
+    return own(DeadLetter).values_list("operator_actor", "operator_notes").get(pk=letter.pk)
 
 
 def test_letter_has_its_latest_note_and_actor(operator):

@@ -10,8 +10,9 @@ from django.db import connection
 from deadletters.models import DeadLetter, OperatorAction
 from deadletters.triage.queues import services
 from queues import Delay, handles, send
+from queues.core.outcomes import FailureReason
 from queues.core.sources import STOPPED_UNTIL, Queue
-from queues.models import Stream
+from queues.models import Stream, StreamBlock
 from queues.store.claims import admit_streams
 from queues.store.controls import RunNowResult, StopResult
 from queues.workers import wakeups
@@ -19,8 +20,9 @@ from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently
 from tests.support.rows import PRIMARY_KEYS, SOURCES, insert_row
+from tests.support.unrelated import is_own, own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture(autouse=True)
@@ -108,11 +110,11 @@ def test_stop_does_not_delay_earlier_stream_messages(operator, calls):
 def test_run_now_does_not_move_a_waiting_stream_behind_the_others(operator):
     message_id = send_message("t.T", 1, stream="s")
     admit_streams(Queue("wh_inbox"))
-    due_at = Stream.objects.get().due_at
+    due_at = own(Stream).get().due_at
 
     services.run_now(source="wh_inbox", message_id=message_id, user=operator)
 
-    assert Stream.objects.get().due_at == due_at
+    assert own(Stream).get().due_at == due_at
 
 
 def test_run_now_ends_a_delay(operator, handlers):
@@ -205,12 +207,41 @@ def test_manual_dead_letter_respects_hold_option(operator, handlers, sql):
     letter_id = services.dead_letter(source="wh_inbox", message_id=first, user=operator, reason="wrong")
     drain()
     assert calls == []
-    (blocked,) = sql("SELECT * FROM wh_streams WHERE held_by IS NOT NULL")
+    (blocked,) = sql(f"SELECT * FROM wh_streams WHERE held_by IS NOT NULL AND {is_own('wh_streams')}")
     assert blocked["held_by"] == letter_id
     params = {"queue": blocked["queue"], "stream_id": blocked["stream_id"], "held_by": blocked["held_by"]}
     assert services.unblock_stream(**params, user=operator)
     drain()
     assert calls == [2]
+
+
+def test_manual_dead_letter_without_a_stream_blocks_nothing_despite_the_hold_option(operator, handlers):
+    calls = []
+    handles("t.Strict", after_death="hold")(lambda message: calls.append(message.payload))
+    first = send_message("t.Strict", 1)
+    send_message("t.Strict", 2)
+
+    services.dead_letter(source="wh_inbox", message_id=first, user=operator, reason="wrong")
+    drain()
+
+    assert own(DeadLetter).get().source_id == first
+    assert not own(StreamBlock).exists()
+    assert calls == [2]
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+@pytest.mark.parametrize("has_started", [False, True])
+def test_stopping_a_claimed_message_records_a_lost_lease_only_if_it_has_started(work, operator, stream, has_started):
+    message_id = work.put(stream=stream)
+    following_id = work.put(stream=stream)
+    _, lease = work.claim()
+    if has_started:
+        lease.record_start(message_id, runs_once=True)
+
+    assert services.stop(source=work.source, message_id=message_id, user=operator) is StopResult.REVOKED
+
+    assert (work.row(message_id)["failure_reason"] == FailureReason.LEASE_EXPIRED) is has_started
+    assert work.row(following_id)["failure_reason"] != FailureReason.LEASE_EXPIRED
 
 
 @pytest.mark.parametrize("stream", [None, "s"])
@@ -219,11 +250,11 @@ def test_stop_leaves_expired_lease_for_next_claim(operator, calls, sql, inbox_ro
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     table = "wh_streams" if stream else "wh_inbox"
     expired = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
-    sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired}")
-    sql("UPDATE wh_streams SET lane = 't.T'")  # A stream has a lane before it is claimed.
+    sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired} WHERE {is_own(table)}")
+    sql(f"UPDATE wh_streams SET lane = 't.T' WHERE {is_own('wh_streams')}")  # A stream has a lane before it is claimed.
 
     assert services.stop(source="wh_inbox", message_id=message_id, user=operator) is StopResult.STOPPED
-    (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table}")
+    (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table} WHERE {is_own(table)}")
     assert row["has_lease"]
     services.run_now(source="wh_inbox", message_id=message_id, user=operator)
     drain()
@@ -344,5 +375,5 @@ def test_concurrent_dead_letter_calls_create_one_letter(operator):
 
     results = run_concurrently(move, move)
     assert sorted(outcome is None for outcome in results) == [False, True]
-    assert DeadLetter.objects.get().occurrence_count == 1
+    assert own(DeadLetter).get().occurrence_count == 1
     assert OperatorAction.objects.count() == 1
