@@ -15,7 +15,7 @@ from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.base.permissions import GROUPS, VIEW
 from deadletters.contents.subjects.rules import record_settings
 from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
-from queues.setup.migrating import has_table, is_migrated
+from queues.setup.migrating import has_table, is_migrated, reject_old_database
 
 APP_LABELS = ("deadletters", "queues")
 
@@ -27,6 +27,7 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
     """
     from django.contrib.auth.models import Group
 
+    reject_old_database(using)  # This receiver runs before that of `queues` if INSTALLED_APPS has that order.
     if using != router.db_for_write(Group) or not has_table("auth.Group"):
         return
     with transaction.atomic(using):

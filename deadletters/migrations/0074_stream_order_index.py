@@ -4,7 +4,7 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deadletters", "0073_count_scheduled")]
+    dependencies = [("deadletters", "0001_squashed_0073")]
 
     operations = [
         migrations.RemoveIndex("deadletter", "wh_dead_letters_stream_order"),

@@ -4,7 +4,7 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-    dependencies = [("queues", "0007_retrying")]
+    dependencies = [("queues", "0001_squashed_0007")]
 
     operations = [
         migrations.RemoveConstraint("sourcepause", "queues_pauses_unique"),

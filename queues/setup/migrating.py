@@ -36,7 +36,7 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     Operations are added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
 
     Raises:
-        CommandError: The database is older than version 0.3.0, or has conflicting tables or unconvertible data.
+        CommandError: The database is older than version 0.5.0, or has conflicting tables.
     """
     connection = connections[using]
     reject_old_database(using)
@@ -60,8 +60,6 @@ def _extend_plan(
     forwards = [migration for migration, is_backwards in ours if not is_backwards]
     backwards = [migration for migration, is_backwards in ours if is_backwards]
 
-    if not backwards:
-        _reject_unconvertible_data(connection, labels, applied)
     for migration in forwards:
         if migration.initial:
             _reject_conflicting_tables(connection, migration.app_label, "Use another database or schema.")
@@ -109,15 +107,21 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
 
 
 def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
-    """Raise `CommandError` if one of our apps has been migrated, but not as far as version 0.3.0."""
-    applied = _list_applied(using)
-    started = {app_label for app_label, _name in applied}
-    if any(baseline[0] in started and baseline not in applied for baseline in _load_baselines()):
-        raise CommandError(
-            f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.3.0. Nothing was "
-            "changed. Upgrade through commit 34b8d872: install that commit, follow its upgrade notes and run "
-            "`migrate`. Then install this version and migrate again."
-        )
+    """Raise `CommandError` if one of our apps has been migrated, but not as far as version 0.5.0.
+
+    Django would silently skip the app's squashed migration, and apply the later ones to the old tables. An app without
+    any applied migration is accepted, because it is being installed.
+    """
+    recorded = set(MigrationRecorder(connections[using]).applied_migrations())
+    started = {app_label for app_label, _name in recorded}
+    for (app_label, _name), replaced in _load_baselines().items():
+        if app_label in started and not replaced <= recorded:
+            raise CommandError(
+                f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.5.0, or its "
+                "migration to that version did not finish. Nothing was changed. Upgrade through 0.5.0: install commit "
+                "99767098, follow its upgrade notes and run `migrate` until it succeeds. Then install this version and "
+                "migrate again."
+            )
 
 
 def reject_newer_database() -> None:
@@ -130,20 +134,6 @@ def reject_newer_database() -> None:
             f"The database was migrated by a newer version of Deadletters ({_join(map('.'.join, unknown))}). "
             "Nothing was changed. Install that version, or restore a backup from before the upgrade."
         )
-
-
-def _reject_unconvertible_data(
-    connection: BaseDatabaseWrapper, app_labels: Collection[str], applied: set[tuple[str, str]]
-) -> None:
-    """Call `check_data(connection)` in each unapplied migration of an installed app that has this function.
-
-    Migrations outside the plan count too. Any `migrate` leaves records that the previous version refuses, and the
-    user may need that version to convert the data.
-    """
-    for app_label in {app_label for app_label, _name in applied}.intersection(app_labels):
-        for _label, name in sorted(_list_migrations(app_label) - applied):
-            if check_data := getattr(_import_migration(app_label, name), "check_data", None):
-                check_data(connection)
 
 
 def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str, remedy: str) -> None:
@@ -332,7 +322,7 @@ def _list_applied(using: str) -> set[tuple[str, str]]:
 
 
 def _load_baselines() -> dict[tuple[str, str], set[tuple[str, str]]]:
-    """Map the squashed migration of each of our apps to the migrations of version 0.3.0 that it replaces."""
+    """Map the squashed migration of each of our apps to the migrations of version 0.5.0 that it replaces."""
     return {
         (app_label, name): set(_import_migration(app_label, name).Migration.replaces)
         for app in apps.get_app_configs()

@@ -1,13 +1,13 @@
 """Migrations, database object names, constraints and storage settings."""
 
 import re
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, IntegrityError, connection, transaction
 from django.db.migrations.recorder import MigrationRecorder
+from django.db.models import Q
 
 import deadletters.lifecycle.sql
 import queues.sql
@@ -21,7 +21,6 @@ from tests.support.factories import create_letter
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/lifecycle/sql/*/*.sql")))
-BASELINE = import_module("deadletters.migrations.0001_squashed_0048").Migration
 OTHER_APPS = "^((auth|django|deadletters_demo|knox|account|mfa|socialaccount)_|unique_(primary_email|authenticator))"
 """Matches the database objects of Django, django-allauth, django-rest-knox and the demo."""
 
@@ -78,26 +77,27 @@ def test_migrations_are_reversible(target):
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(
-    ("app_label", "names"),
+    "missing",
     [
-        ("queues", ["0001_tables"]),
-        ("queues", ["0001_initial", "0002_functions", "0003_due_work", "0001_squashed_0003"]),
-        ("deadletters", ["0001_initial"]),
-        ("deadletters", [name for _app_label, name in BASELINE.replaces[:-1]]),
-        ("deadletters_accounts", ["0001_initial"]),
+        pytest.param(Q(app__in=["queues", "deadletters"]) & ~Q(name="0001_initial"), id="first commit"),
+        pytest.param(Q(app="queues", name__gte="0005") | Q(app="deadletters", name__gte="0049"), id="0.3.0"),
+        pytest.param(Q(app="queues", name__gte="0007") | Q(app="deadletters"), id="only queues"),
+        pytest.param(Q(app="queues", name__gte="0007") | Q(app="deadletters", name__gte="0074"), id="queues behind"),
+        pytest.param(Q(app="deadletters", name__gte="0073"), id="deadletters behind"),
+        pytest.param(Q(app="deadletters_accounts", name__gte="0002"), id="accounts behind"),
+        # Django records a squashed migration only at the end of `migrate`.
+        pytest.param(Q(name="0001_squashed_0048") | Q(app="deadletters", name__gte="0074"), id="stopped at the end"),
     ],
 )
-def test_database_older_than_the_baseline_is_refused_before_any_change(app_label, names):
+def test_database_older_than_the_baseline_is_refused_before_any_change(missing):
     recorder = MigrationRecorder(connection)
     # Sessions stand for a host project's pending migration.
-    recorder.migration_qs.filter(app__in=[app_label, "deadletters", "sessions"]).delete()
-    for name in names:
-        recorder.record_applied(app_label, name)
+    recorder.migration_qs.filter(missing | Q(app="sessions")).delete()
     before = set(recorder.applied_migrations())
 
-    with pytest.raises(CommandError, match="34b8d872"):
+    with pytest.raises(CommandError, match="99767098"):
         call_command("migrate", skip_checks=True, verbosity=0)
-    with pytest.raises(CommandError, match=r"queues\.E007.*34b8d872"):
+    with pytest.raises(CommandError, match=r"queues\.E007.*99767098"):
         call_command("check", databases=["default"], tags=["database"])
 
     assert set(recorder.applied_migrations()) == before

@@ -14,6 +14,7 @@ from queues.store.controls import database_now
 from tests.db.alerts.conftest import timeline as timeline
 from tests.db.migrations.old_incidents import create_old_incidents, old_incident_tables
 from tests.support.deploys import BUG, ORDER, Shop
+from tests.support.waiting import create_policy
 
 pytestmark = pytest.mark.slow
 
@@ -92,3 +93,38 @@ def test_existing_rule_still_pages_for_one_message_that_it_had_yet_to_announce(t
 
     assert len(timeline.list_opened_pages()) == 1
     assert AlertRule.objects.create(channel="pager").emergency_threshold == 2
+
+
+def test_unannounced_stall_gets_the_rest_of_its_five_minutes(timeline):
+    handles(ORDER)(lambda _message: None)
+    send(ORDER, {})
+    timeline.wait(30)
+    now = database_now()
+
+    with old_incident_tables() as apps:
+        for rule in apps.get_model("deadletters", "AlertRule").objects.filter(kind="incident"):
+            rule.stalls.create(source=INBOX, lane=ORDER, started_at=now, first_seen_at=now)
+    for _ in range(2):
+        timeline.check()
+        timeline.wait(5)
+
+    assert timeline.get_pages() == [(35, "trigger")]
+
+
+def test_postponed_incident_is_announced_when_it_is_due(timeline):
+    policy = create_policy(message_type="shop.*", first_delay_seconds=6 * 3600)
+    handles("shop.Notify", max_attempts=1)(lambda _message: 1 / 0)
+    for _ in range(100):
+        send("shop.Notify", {})
+    timeline.run(120, step=120)
+    timeline.sent.clear()
+    policy.delete()
+    DeadLetter.objects.update(next_recovery_at=None)
+
+    with old_incident_tables() as apps:
+        due_at = database_now() + timedelta(hours=1)
+        create_old_incidents(apps, DeadLetter.objects.all(), announced_letters=100, due_at=due_at)
+    timeline.run(90, step=30)
+
+    assert timeline.get_pages() == [(180, "trigger")]
+    assert [minute for minute, _notification in timeline.sent["default"]] == [180]

@@ -1,7 +1,6 @@
 """The builds of remote sources and connectors concern only their own letters."""
 
 from datetime import timedelta
-from importlib import import_module
 
 import pytest
 from django.db.models import F
@@ -27,7 +26,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.reports.overview import get_latest_builds
 from deadletters.triage.groups.queries import trends
 from deadletters.triage.groups.services import change_group
-from queues.db import execute, fetch_value
+from queues.db import fetch_value
 from queues.models import ServiceInstance
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
@@ -254,18 +253,3 @@ def test_build_of_the_project_waits_for_each_service_that_is_rolling_it_out():
 
     stop_old()
     assert has_deployed("", "1.2")
-
-
-def test_upgrade_leaves_only_an_unfinished_rollout_undeployed():
-    stop = roll_out("billing", "1.0")
-    stop()
-    roll_out("billing", "1.1"), roll_out("billing", "1.2"), fail("partner", "a"), fail("partner", "b")
-    for age, build in enumerate(["1.2", "1.1", "1.0"]):
-        Generation.objects.filter(build=build).update(first_seen_at=Now() - timedelta(days=age))
-    Generation.objects.filter(build="1.0").update(last_seen_at=Now() - timedelta(days=1))
-    Generation.objects.update(deployed_at=None)
-    execute("ALTER TABLE deadletters_generations ADD retries_started_at timestamptz, ADD retries_ended_at timestamptz")
-
-    execute(import_module("deadletters.migrations.0051_rollouts_and_visibility_timeouts").MARK_DEPLOYED)
-
-    assert Generation.objects.get(deployed_at=None).build == "1.2"

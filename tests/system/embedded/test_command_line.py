@@ -13,6 +13,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from http.cookiejar import CookieJar
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from tests.support.launcher import TIMEOUT_SECONDS, Starter, server_pids, wait_u
 
 SLOW_HANDLER = """
 import time
+from importlib import import_module
 from pathlib import Path
 from queues import handles
 
@@ -271,13 +273,16 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
     wait_until(lambda: not [*processes.find_orphans(data), *server_pids(data)], "everything stops")
 
 
-@pytest.mark.parametrize(("migration", "advice"), [("0001_initial", "34b8d872"), ("9999_future", "newer version")])
+@pytest.mark.parametrize(("migration", "advice"), [("0001_initial", "99767098"), ("9999_future", "newer version")])
 @pytest.mark.slow
 def test_run_refuses_a_database_of_another_version(start: Starter, migration: str, advice: str) -> None:
     def psql(command: str) -> str:
         return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" -c "$0"', command))
 
-    names = [migration, "0001_squashed_0004"] if advice == "newer version" else [migration]
+    names = [migration]
+    if advice == "newer version":
+        baseline = import_module("queues.migrations.0001_squashed_0007").Migration
+        names += [name for _app_label, name in baseline.replaces]
     rows = ", ".join(f"(1, 'queues', '{name}', now())" for name in names)
     psql(f"CREATE TABLE django_migrations (id, app, name, applied) AS VALUES {rows}")
 

@@ -8,15 +8,23 @@ import pytest
 
 from tests.support.host_project import HostProject, create_host_project, load_dump
 
-OLD_DUMP = Path(__file__).with_name("0.3.0.sql.gz")
-"""The output of `pg_dump --no-owner` for a project with django-celery-beat and knox. Never edit it.
+CREATED_DUMP = "0.5.0.sql.gz"
+"""The output of `pg_dump --no-owner` for a database that version 0.5.0 has created and filled. Never edit it.
+
+The project has django-celery-beat and knox, and the default alert rules, whose incidents are open.
 
 Letters: orders 1 (edited and recovered), 2 (held, with a note), 3 (given up), 4 (open), 5 to 9 (in a run that has sent
-two of them), 10 (outbox), 20 (Celery), 30 (the remote source "billing") and 40 (RabbitMQ); and an event that blocks
-its stream, in a muted group. Queued: orders 11, 12 and 13 (outbox). There is also a finished retry on build 1.1.
+two of them), 10 (outbox) and 20 (Celery); one of the remote source "billing"; and an event that blocks its stream, in
+a muted group. Queued: orders 11, 12 and 13 (outbox).
 
 Subjects: orders, from a rule in the settings, and the customer of order 3, from a rule in the database. That customer
 is under a legal hold. Order 99 is erased.
+"""
+UPGRADED_DUMP = "0.5.0-from-0.3.0.sql.gz"
+"""A database of version 0.3.0 with the same letters, dumped right after the `migrate` of 0.5.0. Never edit it.
+
+That upgrade has held the event's letter. There are no alert rules, but a letter for order 40 (RabbitMQ) and a finished
+retry on build 1.1.
 """
 OLD_SETTINGS = """
 INSTALLED_APPS += ["django_celery_beat", "knox"]
@@ -52,28 +60,22 @@ def host(tmp_path: Path, migrated_database: str) -> Iterator[HostProject]:
 
 
 @pytest.fixture
-def old_host(new_host):
-    """A project with this version's code, and the database and settings of version 0.3.0."""
-    _load_old_version(new_host)
-    return new_host
-
-
-@pytest.fixture(scope="session")
-def upgraded_database(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with create_host_project(tmp_path_factory.mktemp("upgraded")) as host:
-        _load_old_version(host)
-        host.manage("migrate")
-        yield host.database
+def old_dump() -> str:
+    """The file that `old_host` loads. Parametrize this name to choose another."""
+    return UPGRADED_DUMP
 
 
 @pytest.fixture
-def upgraded_host(tmp_path: Path, upgraded_database: str) -> Iterator[HostProject]:
+def old_host(new_host: HostProject, old_dump: str) -> HostProject:
+    """A project with this version's code, and the database and settings of version 0.5.0."""
+    compressed = Path(__file__).with_name(old_dump).read_bytes()
+    load_dump(new_host.database, gzip.decompress(compressed).decode())
+    new_host.append("mysite/settings.py", OLD_SETTINGS)
+    return new_host
+
+
+@pytest.fixture
+def upgraded_host(old_host: HostProject) -> HostProject:
     """The project of `old_host`, after `migrate`."""
-    with create_host_project(tmp_path, template=upgraded_database) as host:
-        host.append("mysite/settings.py", OLD_SETTINGS)
-        yield host
-
-
-def _load_old_version(host: HostProject) -> None:
-    load_dump(host.database, gzip.decompress(OLD_DUMP.read_bytes()).decode())
-    host.append("mysite/settings.py", OLD_SETTINGS)
+    old_host.manage("migrate")
+    return old_host

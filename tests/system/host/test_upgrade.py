@@ -1,4 +1,4 @@
-"""A database of version 0.3.0 is upgraded, and Deadletters is removed without a trace."""
+"""A database of version 0.5.0 is upgraded, and Deadletters is removed without a trace."""
 
 import json
 import re
@@ -8,7 +8,6 @@ import pytest
 from kombu import Connection, Queue
 
 from deadletters.models import RecoveryStatus
-from queues.core.sources import CATCHING_UP
 from tests.support.host_project import (
     ROOT,
     create_database,
@@ -18,8 +17,13 @@ from tests.support.host_project import (
     read_guide_block,
 )
 from tests.support.workers import eventually
+from tests.system.host.conftest import CREATED_DUMP, UPGRADED_DUMP
 
 pytestmark = pytest.mark.slow
+
+with_each_dump = pytest.mark.parametrize(
+    "old_dump", [CREATED_DUMP, pytest.param(UPGRADED_DUMP, marks=pytest.mark.essential)]
+)
 
 BEAT = 'INSTALLED_APPS += ["django_celery_beat"]'
 ONLY_OURS = ("--exclude-table=auth_*", "--exclude-table=django_*", "--exclude-table=knox_*")
@@ -33,6 +37,7 @@ CONTENTS = (
     "SELECT dead_letter_id, type, id FROM deadletters_subjects",
     "SELECT subject_type, subject_id, lifted_at FROM deadletters_legal_holds",
     "SELECT digest, key_id, finished_at FROM deadletters_erasures",
+    "SELECT * FROM deadletters_recovery_policies",
     "SELECT id, text FROM deadletters_notes",
     "SELECT id, action FROM deadletters_operator_actions",
     "SELECT * FROM deadletters_group_totals",
@@ -61,13 +66,16 @@ def assert_same_schema(database, other):
         with create_database() as restored:
             load_dump(restored, dump_schema(name, *ONLY_OURS))
             # An unchanged object's comment keeps the digest from the version of PostgreSQL that made the fixture.
-            dumps.append(re.sub(r" \d+:[0-9a-f]{16}';", "';", dump_schema(restored)).splitlines())
+            dump = re.sub(r" \d+:[0-9a-f]{16}';", "';", dump_schema(restored))
+            # PostgreSQL 18 names NOT NULL constraints, but the fixtures are from a version that did not.
+            dump = re.sub(r" CONSTRAINT \w+ NOT NULL", " NOT NULL", dump)
+            dumps.append(dump.splitlines())
     assert dumps[0] == dumps[1]
 
 
+@with_each_dump
 @pytest.mark.essential
 def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered(old_host, migrated_database):
-    old_host.query("UPDATE deadletters_failure_groups SET muted_until = NULL")  # The upgrade holds a muted letter.
     before = read_contents(old_host)
     assert "queues.W010" in old_host.manage("check", "--database", "default").stderr
 
@@ -100,6 +108,8 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
         from deadletters.tasks import dispatch_runs
 
         in_run = RecoveryItem.objects.values("dead_letter_id")
+        for letter in DeadLetter.objects.filter(hold_reason="upgraded"):
+            call_command("dead_letters", "release", str(letter.pk))
         for letter in DeadLetter.objects.filter(recovery_status=0, origin__isnull=True).exclude(pk__in=in_run):
             call_command("dead_letters", "recover", str(letter.pk))
         for _pass in range(5):
@@ -113,7 +123,7 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     assert old_host.query("SELECT count(*) FROM wh_dead_letters WHERE recovery_status = 3") == [(9,)]
 
 
-@pytest.mark.essential
+@with_each_dump
 def test_celery_task_of_the_baseline_is_recovered_by_a_worker(upgraded_host):
     upgraded_host.append(
         "shop/tasks.py",
@@ -132,7 +142,7 @@ def test_celery_task_of_the_baseline_is_recovered_by_a_worker(upgraded_host):
     eventually(lambda: read_status() == RecoveryStatus.RECOVERED, "the task is recovered")
 
 
-@pytest.mark.essential
+@with_each_dump
 def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(upgraded_host):
     upgraded_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.api.urls"))]')
     read_status = recover_letter(upgraded_host, "billing")
@@ -156,17 +166,18 @@ def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_
         queue = Queue("upgrade.work", channel=broker.default_channel)
         queue.declare()
 
-        # The upgrade has warned about this letter, because it has no stored route.
+        # An earlier upgrade has warned about this letter, because it has no stored route.
         read_status = recover_letter(upgraded_host, "rabbitmq", "--acknowledge-warnings")
 
         assert queue.get(no_ack=True).payload == {"order": 40}
         assert read_status() == RecoveryStatus.REDELIVERED
 
 
-@pytest.mark.essential
+@with_each_dump
 def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_work(old_host):
     subjects = "SELECT dead_letter_id, type, id FROM deadletters_subjects"
-    before = set(old_host.query(subjects))
+    holds = "SELECT dead_letter_id, hold_reason FROM wh_dead_letters WHERE recovery_status = 2"
+    before, holds_before = set(old_host.query(subjects)), set(old_host.query(holds))
     (held_id,) = [str(letter_id) for letter_id, subject_type, _id in before if subject_type == "customer"]
     old_host.manage("migrate")
 
@@ -190,73 +201,60 @@ def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_wor
     assert "legal hold" in purge.stdout + purge.stderr
     assert set(old_host.query(subjects)) >= before
     assert muted_types == ["shop.OrderPlaced"]
-    assert old_host.query("SELECT message_type FROM wh_dead_letters WHERE hold_reason = 'upgraded'") == [
-        ("shop.OrderPlaced",)
-    ]
+    assert set(old_host.query(holds)) == holds_before
     assert set(statuses) == {200}
 
 
-@pytest.mark.essential
-def test_build_retry_of_the_baseline_gets_its_new_kind_and_can_get_its_old_one_back(upgraded_host):
-    def read_run():
-        (run,) = upgraded_host.query("SELECT kind, scope FROM deadletters_recovery_runs WHERE generation = '1.1'")
-        return run
-
-    kind, scope = read_run()
-    assert kind == "build_retry"
-    assert scope["build_retry"]["build"] == "1.1"
-
-    upgraded_host.manage("migrate", "deadletters", "0049")
-
-    assert read_run() == ("replay", {"replay": scope["build_retry"]})
-
-
-@pytest.mark.parametrize("apps", [[], ["queues"]], ids=["all", "another app"])
-def test_unconvertible_data_is_refused_before_any_change(old_host, apps):
-    old_host.query("UPDATE deadletters_erasures SET sources = '{billing}'")
-    # This stands for a pending migration of the host, which would be applied before ours.
+@pytest.mark.parametrize("arguments", [[], ["--skip-checks"], ["admin", "--skip-checks"]], ids=str)
+def test_half_migrated_database_is_refused_before_any_change(old_host, arguments):
+    old_host.query("DELETE FROM django_migrations WHERE app = 'deadletters' AND name > '0065'")
+    # These stand for a pending migration of the host, and for a permission that an upgrade would create first.
     old_host.query("DELETE FROM django_migrations WHERE app = 'admin' AND name > '0003'")
-    recorded = old_host.query("TABLE django_migrations")
+    old_host.query("UPDATE auth_permission SET codename = 'other' WHERE codename = 'triage'")
+    old_host.append("mysite/settings.py", "INSTALLED_APPS.remove('queues'), INSTALLED_APPS.append('queues')")
+    recorded, permissions = old_host.query("TABLE django_migrations"), old_host.query("TABLE auth_permission")
 
-    result = old_host.manage("migrate", *apps, check=False)
+    result = old_host.manage("migrate", *arguments, check=False)
 
     assert result.returncode == 1
-    assert "34b8d872" in result.stderr
+    assert "99767098" in result.stderr
+    assert "Traceback" not in result.stderr
     assert old_host.query("TABLE django_migrations") == recorded
+    assert old_host.query("TABLE auth_permission") == permissions
 
 
-def test_upgrade_asks_to_repeat_an_unfinished_rebuild_and_copies_the_latest_notes(old_host):
-    old_host.query("INSERT INTO queues_pending_rebuilds VALUES ('totals', gen_random_uuid())")
-    old_host.query("UPDATE wh_perspective_events SET position = -position")
-    old_host.query(
-        """UPDATE wh_dead_letters SET source_row = source_row || '{"position": -1}' WHERE perspective_name > ''"""
-    )
+def test_upgrade_creates_the_rows_that_an_interrupted_migrate_did_not(old_host):
+    tables = ["auth_group", "deadletters_recovery_policies", "django_celery_beat_periodictask", "queues_due_work"]
+    old_host.query(f"TRUNCATE {', '.join(tables)} CASCADE")
 
     old_host.manage("migrate")
 
-    assert old_host.query("SELECT key, rebuild_reason FROM queues_perspectives") == [("totals", "unfinished")]
-    assert old_host.query("SELECT DISTINCT status FROM wh_perspective_events") == [(CATCHING_UP,)]
-    letters = old_host.query("SELECT source_row -> 'status' FROM wh_dead_letters WHERE perspective_name > ''")
-    assert letters == [(CATCHING_UP,)]
-    notes = old_host.query("SELECT operator_notes, operator_actor FROM wh_dead_letters WHERE operator_notes > ''")
-    assert notes == [("Ask the bank", "root (command line)")]
+    assert [table for table in tables if not old_host.query(f"TABLE {table}")] == []
 
 
-def test_migration_of_the_host_can_depend_on_one_that_has_been_squashed(old_host):
-    old_host.append("shop/migrations/__init__.py", "")
-    old_host.append(
+@pytest.mark.parametrize("fixture", ["new_host", "old_host"])
+def test_migration_of_the_host_can_depend_on_one_that_has_been_squashed(request, fixture):
+    host = request.getfixturevalue(fixture)
+    host.append("shop/migrations/__init__.py", "")
+    host.append(
         "shop/migrations/0001_initial.py",
         """
         from django.db import migrations
 
         class Migration(migrations.Migration):
-            dependencies = [("deadletters", "0037_lifecycle"), ("queues", "0001_initial")]
+            dependencies = [
+                ("deadletters", "0037_lifecycle"),
+                ("deadletters", "0001_squashed_0048"),
+                ("deadletters", "0073_count_scheduled"),
+                ("queues", "0001_initial"),
+                ("queues", "0001_squashed_0004"),
+            ]
         """,
     )
 
-    old_host.manage("migrate")
+    host.manage("migrate")
 
-    assert old_host.query("SELECT name FROM django_migrations WHERE app = 'shop'") == [("0001_initial",)]
+    assert host.query("SELECT name FROM django_migrations WHERE app = 'shop'") == [("0001_initial",)]
 
 
 def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):

@@ -1,4 +1,4 @@
-"""Create the tables of version 0.3.0. The cache table holds the sign-in throttling counters."""
+"""Create the tables of version 0.5.0. The cache table holds the sign-in throttling counters."""
 
 import django.db.models.deletion
 from django.conf import settings
@@ -11,7 +11,7 @@ def create_cache_table(_apps, schema_editor):
 
 
 class Migration(migrations.Migration):
-    # Keep this list: it identifies a database of version 0.3.0.
+    # Keep this list: it identifies a database of version 0.5.0.
     replaces = [("deadletters_accounts", "0001_initial"), ("deadletters_accounts", "0002_factor_version")]
 
     initial = True

@@ -2,11 +2,9 @@
 
 from contextlib import contextmanager
 from datetime import timedelta
-from importlib import import_module
 from uuid import uuid4
 
 import pytest
-from django.db import connection
 from django.utils import timezone
 
 from deadletters.alerts.services import check_rules
@@ -56,8 +54,12 @@ def before_upgrade():
         for module in (codes, fingerprints):
             patch.setattr(module, "remove_identifier", lambda exception: exception)
         yield
-    # The migration that comes with such a change marks the fingerprints that it may affect.
-    affected = DeadLetter.objects.filter(error_text__regex="pydantic|UnknownProduct").values("error_fingerprint")
+    mark_revised("pydantic|UnknownProduct")
+
+
+def mark_revised(error_pattern):
+    """Mark the fingerprints that a change of the rules may affect, as the migration of that change would."""
+    affected = DeadLetter.objects.filter(error_text__regex=error_pattern).values("error_fingerprint")
     revised = GroupFingerprint.objects.filter(fingerprint__in=affected)
     revised.update(is_revised=True)
     FailureGroup.objects.filter(pk__in=revised.values("group")).update(upgraded_at=timezone.now())
@@ -146,8 +148,7 @@ def test_upgrade_joins_the_groups_of_one_interruption_and_keeps_a_hold(operator)
     hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
     change_group(group_id=get_letter_group(letters[1]).pk, user=operator, changes=hold)
 
-    with connection.cursor() as cursor:
-        cursor.execute(import_module("deadletters.migrations.0059_interruptions").MARK_REVISED)
+    mark_revised("SoftTimeLimitExceeded")
     assert refingerprint.select_revised().count() == 2
     refingerprint.update_groups()
 

@@ -1,12 +1,14 @@
-"""Create the tables of version 0.3.0."""
+"""Create the tables of version 0.5.0."""
 
 import datetime
+import uuid
 
 import django.contrib.postgres.fields
 import django.contrib.postgres.functions
 import django.contrib.postgres.indexes
 import django.core.validators
 import django.db.models.deletion
+import django.db.models.fields.json
 import django.db.models.functions.comparison
 import django.db.models.functions.datetime
 import django.db.models.functions.text
@@ -49,9 +51,30 @@ EXCEPTION WHEN insufficient_privilege OR feature_not_supported OR undefined_file
 END $$;
 """
 
+WAIT_FACTS = (
+    "source_table",
+    "message_type",
+    "cause",
+    "failure_reason",
+    "source_reason",
+    "error_class",
+    "error_code",
+    "recovery_status",
+    "operator_disposition",
+    "hold_reason",
+    "recovery_attempts",
+    "next_recovery_at IS NULL",
+    "destination IS NULL",
+    "origin -> 'route'",
+    "origin -> 'linked_tasks'",
+    "jsonb_path_query_array(warnings, '$[*].code')",
+)
+JOINED_FACTS = " || ' ' || ".join(f"coalesce(({fact})::text, '')" for fact in WAIT_FACTS)
+WAIT_KEY_SQL = f"(left(message_type, 200) || ' ' || md5({JOINED_FACTS})) COLLATE \"C\""
+
 
 class Migration(migrations.Migration):
-    # Keep this list: it identifies a database of version 0.3.0, and a project's migrations may depend on these.
+    # Keep this list: it identifies a database of version 0.5.0, and a project's migrations may depend on these.
     replaces = [
         ("deadletters", "0001_initial"),
         ("deadletters", "0002_functions"),
@@ -102,12 +125,38 @@ class Migration(migrations.Migration):
         ("deadletters", "0046_receptions"),
         ("deadletters", "0047_worker_hashes"),
         ("deadletters", "0048_indexed_errors"),
+        ("deadletters", "0001_squashed_0048"),
+        ("deadletters", "0049_convert_old_data"),
+        ("deadletters", "0050_build_retry_kind"),
+        ("deadletters", "0051_rollouts_and_visibility_timeouts"),
+        ("deadletters", "0052_one_schedule"),
+        ("deadletters", "0053_incidents"),
+        ("deadletters", "0054_labels"),
+        ("deadletters", "0055_group_minutes"),
+        ("deadletters", "0056_logged_errors"),
+        ("deadletters", "0057_operator_notes"),
+        ("deadletters", "0058_likeness_index"),
+        ("deadletters", "0059_interruptions"),
+        ("deadletters", "0060_silence_warnings"),
+        ("deadletters", "0061_finished_groups"),
+        ("deadletters", "0062_unknown_outcomes"),
+        ("deadletters", "0063_retry_after_deploy"),
+        ("deadletters", "0064_stalls"),
+        ("deadletters", "0065_hold_kept_back"),
+        ("deadletters", "0066_resolve_sends_nothing"),
+        ("deadletters", "0067_mute_only_silences"),
+        ("deadletters", "0068_runs_send_once"),
+        ("deadletters", "0069_merge_decisions"),
+        ("deadletters", "0070_logged_errors_by_name"),
+        ("deadletters", "0071_wait_key"),
+        ("deadletters", "0072_called_groups"),
+        ("deadletters", "0073_count_scheduled"),
     ]
 
     initial = True
 
     dependencies = [
-        ("queues", "0001_squashed_0004"),
+        ("queues", "0001_squashed_0007"),
     ]
 
     operations = [
@@ -120,16 +169,14 @@ class Migration(migrations.Migration):
                     "kind",
                     models.CharField(
                         choices=[
-                            ("episode", "Episode"),
-                            ("needs_person", "Needs a person"),
-                            ("new_group", "New group"),
-                            ("regression", "Regression"),
+                            ("incident", "Incident"),
                             ("spike", "Spike"),
                             ("old_letter", "Letter open for too long"),
                             ("run_stopped", "Recovery run stopped"),
                             ("worker_silent", "Workers silent"),
                             ("connector_silent", "Source silent"),
                         ],
+                        default="incident",
                         max_length=20,
                         verbose_name="condition",
                     ),
@@ -139,8 +186,9 @@ class Migration(migrations.Migration):
                     "message_type",
                     models.CharField(
                         blank=True,
-                        help_text="Only letters whose message type starts with this text. Leave empty for all letters.",
+                        help_text="Only letters whose task starts with this text. Leave empty for all letters.",
                         max_length=200,
+                        verbose_name="task",
                     ),
                 ),
                 (
@@ -172,6 +220,34 @@ class Migration(migrations.Migration):
                 ),
                 ("source", models.CharField(blank=True, default="", max_length=200)),
                 ("channel_worked_at", models.DateTimeField(editable=False, null=True)),
+                (
+                    "scope",
+                    models.CharField(
+                        choices=[
+                            ("all", "All incidents"),
+                            ("new", "Only new errors and regressions"),
+                            ("needs_person", "Only those that need a person"),
+                        ],
+                        db_default="all",
+                        default="all",
+                        help_text="Which incidents to notify about.",
+                        max_length=20,
+                        verbose_name="incidents",
+                    ),
+                ),
+                (
+                    "outage_minutes",
+                    models.PositiveIntegerField(
+                        db_default=60,
+                        default=60,
+                        help_text="The minutes that an incident or an outage gets to clear by itself. Retries go on.",
+                        validators=[
+                            django.core.validators.MinValueValidator(1),
+                            django.core.validators.MaxValueValidator(525600),
+                        ],
+                        verbose_name="call a person after (minutes)",
+                    ),
+                ),
             ],
             options={
                 "db_table": "deadletters_alert_rules",
@@ -213,6 +289,7 @@ class Migration(migrations.Migration):
                         "source_table",
                         "recovery_status",
                         "operator_disposition",
+                        "is_scheduled",
                         blank=True,
                         editable=False,
                         primary_key=True,
@@ -241,15 +318,16 @@ class Migration(migrations.Migration):
                             (2, "Held"),
                             (3, "Recovered"),
                             (4, "Given up"),
-                            (5, "Redelivered (unconfirmed)"),
+                            (5, "Unconfirmed"),
                         ]
                     ),
                 ),
                 (
                     "operator_disposition",
-                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
+                    models.SmallIntegerField(choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")]),
                 ),
                 ("n", models.BigIntegerField(db_default=0)),
+                ("is_scheduled", models.BooleanField(db_default=False)),
             ],
             options={
                 "db_table": "deadletters_group_counts",
@@ -282,19 +360,20 @@ class Migration(migrations.Migration):
                             (2, "Held"),
                             (3, "Recovered"),
                             (4, "Given up"),
-                            (5, "Redelivered (unconfirmed)"),
+                            (5, "Unconfirmed"),
                         ]
                     ),
                 ),
                 (
                     "operator_disposition",
-                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
+                    models.SmallIntegerField(choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")]),
                 ),
                 ("n", models.IntegerField()),
                 ("occurrence_count", models.IntegerField(db_default=0)),
                 ("minute", models.DateTimeField(null=True)),
                 ("generation", models.TextField(db_default="")),
                 ("seen_at", models.DateTimeField(null=True)),
+                ("is_scheduled", models.BooleanField(db_default=False)),
             ],
             options={
                 "db_table": "deadletters_group_deltas",
@@ -386,13 +465,13 @@ class Migration(migrations.Migration):
                             (2, "Held"),
                             (3, "Recovered"),
                             (4, "Given up"),
-                            (5, "Redelivered (unconfirmed)"),
+                            (5, "Unconfirmed"),
                         ]
                     ),
                 ),
                 (
                     "operator_disposition",
-                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
+                    models.SmallIntegerField(choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")]),
                 ),
                 ("n", models.BigIntegerField(db_default=0)),
             ],
@@ -417,7 +496,7 @@ class Migration(migrations.Migration):
                             (2, "Held"),
                             (3, "Recovered"),
                             (4, "Given up"),
-                            (5, "Redelivered (unconfirmed)"),
+                            (5, "Unconfirmed"),
                         ]
                     ),
                 ),
@@ -465,7 +544,7 @@ class Migration(migrations.Migration):
                             (2, "Held"),
                             (3, "Recovered"),
                             (4, "Given up"),
-                            (5, "Redelivered (unconfirmed)"),
+                            (5, "Unconfirmed"),
                         ],
                         db_default=0,
                     ),
@@ -488,7 +567,7 @@ class Migration(migrations.Migration):
                 (
                     "operator_disposition",
                     models.IntegerField(
-                        choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")], db_default=0
+                        choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")], db_default=0
                     ),
                 ),
                 ("operator_notes", models.TextField(null=True)),
@@ -503,8 +582,6 @@ class Migration(migrations.Migration):
                 ("occurrence_count", models.IntegerField(db_default=1)),
                 ("first_dead_lettered_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("owner", models.TextField(null=True)),
-                ("muted_until", models.DateTimeField(null=True)),
-                ("muted_until_generation", models.TextField(null=True)),
                 ("fingerprint_checked_at", models.DateTimeField(null=True)),
                 ("envelope_raw", models.BinaryField(null=True)),
                 ("envelope_bytes", models.IntegerField(null=True)),
@@ -527,9 +604,9 @@ class Migration(migrations.Migration):
                 ("last_failed_at", models.DateTimeField(editable=False, null=True)),
                 ("reopened_at", models.DateTimeField(editable=False, null=True)),
                 ("warnings", models.JSONField(editable=False, null=True)),
-                ("repeat_count", models.IntegerField(db_default=0, editable=False)),
                 ("error_class", models.TextField(editable=False, null=True)),
                 ("error_code", models.TextField(editable=False, null=True)),
+                ("due_since", models.DateTimeField(editable=False, null=True)),
             ],
             options={
                 "verbose_name": "dead letter",
@@ -657,19 +734,6 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_group_types",
                     ),
                     models.Index(
-                        condition=models.Q(
-                            models.Q(("error_fingerprint_version", 1), ("fingerprint_checked_at", None)),
-                            models.Q(
-                                models.Q(("error_text", None), ("error_text__regex", "^\\s*$"), _connector="OR"),
-                                ("error_fingerprint_version", 2),
-                            ),
-                            ("error_fingerprint_version", 3),
-                            _connector="OR",
-                        ),
-                        fields=["error_fingerprint_version", "error_fingerprint"],
-                        name="wh_dead_letters_refingerprint",
-                    ),
-                    models.Index(
                         django.db.models.functions.text.Left("perspective_name", 200),
                         models.F("recovery_status"),
                         condition=models.Q(("perspective_name__isnull", False)),
@@ -686,27 +750,63 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_unparsed",
                     ),
                     models.Index(
-                        models.F("error_fingerprint"),
-                        models.F("error_fingerprint_version"),
-                        models.Func(
-                            output_field=models.TextField(),
-                            template="(left(message_type, 200) || ' ' || source_table || ' ' || recovery_status::text"
-                            " || operator_disposition::text || (next_recovery_at IS NULL)::text"
-                            " || (warnings IS NULL)::text"
-                            " || (muted_until IS NULL AND muted_until_generation IS NULL)::text"
-                            " || coalesce(left(hold_reason, 20), '')"
-                            " || CASE cause WHEN 'no_handler'"
-                            " THEN recovery_attempts::text ELSE '' END) COLLATE \"C\"",
-                        ),
-                        models.F("dead_lettered_at"),
-                        condition=models.Q(("message_type__gte", ""), ("recovery_status__in", [0, 1, 2])),
-                        name="wh_dead_letters_waits",
-                    ),
-                    models.Index(
                         condition=models.Q(("given_up_at__isnull", False), ("recovery_status", 4)),
                         fields=["-given_up_at"],
                         include=("source_table", "dead_lettered_at"),
                         name="wh_dead_letters_given_up",
+                    ),
+                    models.Index(
+                        condition=models.Q(
+                            models.Q(("error_fingerprint_version", 1), ("fingerprint_checked_at", None)),
+                            models.Q(
+                                models.Q(("error_text", None), ("error_text__regex", "^\\s*$"), _connector="OR"),
+                                ("error_fingerprint_version", 2),
+                            ),
+                            _connector="OR",
+                        ),
+                        fields=["error_fingerprint_version", "error_fingerprint"],
+                        name="wh_dead_letters_refingerprint",
+                    ),
+                    models.Index(
+                        condition=models.Q(
+                            ("next_recovery_at__isnull", False), ("recovery_attempts__gt", 0), ("recovery_status", 0)
+                        ),
+                        fields=["error_fingerprint", "error_fingerprint_version"],
+                        name="wh_dead_letters_backoff",
+                    ),
+                    models.Index(
+                        django.db.models.fields.json.KeyTextTransform("digest", "origin"),
+                        models.F("source_table"),
+                        models.F("first_dead_lettered_at"),
+                        condition=models.Q(("origin__isnull", False), ("recovery_attempts__gt", 0)),
+                        name="wh_dead_letters_sent_digests",
+                    ),
+                    models.Index(
+                        models.F("stream_id"),
+                        models.Func(
+                            output_field=models.JSONField(), template="coalesce(source_row -> 'position', '0')"
+                        ),
+                        models.F("first_dead_lettered_at"),
+                        models.F("dead_letter_id"),
+                        condition=models.Q(("recovery_status__in", [0, 2]), ("stream_id__isnull", False)),
+                        name="wh_dead_letters_stream_order",
+                    ),
+                    models.Index(
+                        django.db.models.fields.json.KeyTextTransform("likeness", "origin"),
+                        models.F("last_recovery_at"),
+                        condition=models.Q(("last_recovery_at__isnull", False), ("origin__has_key", "likeness")),
+                        name="wh_dead_letters_sent_likeness",
+                    ),
+                    models.Index(
+                        models.F("error_fingerprint"),
+                        models.F("error_fingerprint_version"),
+                        models.Func(
+                            output_field=models.TextField(),
+                            template=WAIT_KEY_SQL,
+                        ),
+                        models.F("dead_lettered_at"),
+                        condition=models.Q(("message_type__gte", ""), ("recovery_status__in", [0, 1, 2])),
+                        name="wh_dead_letters_waits",
                     ),
                 ],
                 "constraints": [
@@ -729,20 +829,19 @@ class Migration(migrations.Migration):
                         condition=models.Q(("occurrence_count__gte", 1)),
                         name="wh_dead_letters_occurrence_count_positive",
                     ),
+                    models.UniqueConstraint(
+                        fields=("source_id", "source_table"), name="wh_dead_letters_one_per_message"
+                    ),
                     models.CheckConstraint(
                         condition=models.Q(
                             ("dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
                             ("decided_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
                             ("first_dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
                             ("last_recovery_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                            ("muted_until__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
                             ("next_recovery_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
                             ("recovered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
                         ),
                         name="wh_dead_letters_timestamps_in_range",
-                    ),
-                    models.UniqueConstraint(
-                        fields=("source_id", "source_table"), name="wh_dead_letters_one_per_message"
                     ),
                 ],
             },
@@ -767,10 +866,10 @@ class Migration(migrations.Migration):
                     models.TextField(
                         choices=[
                             ("new", "New"),
-                            ("ongoing", "Ongoing"),
-                            ("regressed", "Regressed"),
+                            ("ongoing", "None"),
+                            ("regressed", "Regression"),
                             ("held", "Held"),
-                            ("fixed", "Fixed in a build"),
+                            ("fixed", "Resolved in a build"),
                             ("resolved", "Resolved"),
                         ],
                         db_default="new",
@@ -779,25 +878,18 @@ class Migration(migrations.Migration):
                 ("state_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("owner", models.TextField(blank=True, null=True)),
                 ("muted_until", models.DateTimeField(blank=True, null=True)),
-                ("muted_until_generation", models.TextField(blank=True, null=True)),
                 ("ticket", models.TextField(blank=True, null=True)),
                 ("runbook", models.TextField(blank=True, null=True)),
                 ("fixed_in_generation", models.TextField(blank=True, null=True)),
                 (
                     "operator_disposition",
                     models.IntegerField(
-                        choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")], db_default=0
+                        choices=[(0, "None"), (1, "Recover"), (2, "Hold"), (3, "Give up")], db_default=0
                     ),
                 ),
                 ("held_at", models.DateTimeField(editable=False, null=True)),
                 ("row_version", models.IntegerField(db_default=1)),
                 ("search_text", models.TextField(editable=False, null=True)),
-                (
-                    "fixed_sources",
-                    django.contrib.postgres.fields.ArrayField(
-                        base_field=models.TextField(), editable=False, null=True, size=None
-                    ),
-                ),
                 (
                     "held_sources",
                     django.contrib.postgres.fields.ArrayField(
@@ -810,7 +902,6 @@ class Migration(migrations.Migration):
                         base_field=models.TextField(), editable=False, null=True, size=None
                     ),
                 ),
-                ("muted_at", models.DateTimeField(editable=False, null=True)),
                 ("rules_version", models.TextField(db_default="", editable=False)),
                 (
                     "held_with",
@@ -818,15 +909,9 @@ class Migration(migrations.Migration):
                         base_field=models.UUIDField(), db_default=[], default=list, editable=False, size=None
                     ),
                 ),
-                (
-                    "inherited_runs",
-                    django.contrib.postgres.fields.ArrayField(
-                        base_field=models.UUIDField(), db_default=[], default=list, editable=False, size=None
-                    ),
-                ),
                 ("regressed_after", models.DateTimeField(editable=False, null=True)),
                 ("upgraded_at", models.DateTimeField(editable=False, null=True)),
-                ("changed_at", models.DateTimeField(editable=False, null=True)),
+                ("is_finished", models.BooleanField(db_default=False, editable=False)),
             ],
             options={
                 "verbose_name": "failure group",
@@ -904,9 +989,9 @@ class Migration(migrations.Migration):
                 ),
                 ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("retries_started_at", models.DateTimeField(null=True)),
-                ("retries_ended_at", models.DateTimeField(null=True)),
                 ("source", models.TextField(db_default="")),
+                ("deployed_at", models.DateTimeField(null=True)),
+                ("next_scan_at", models.DateTimeField(null=True)),
             ],
             options={
                 "db_table": "deadletters_generations",
@@ -1201,6 +1286,7 @@ class Migration(migrations.Migration):
                             ("unreadable", "unreadable"),
                             ("imported", "imported"),
                             ("operator", "operator"),
+                            ("expired", "expired"),
                         ],
                         max_length=20,
                     ),
@@ -1233,19 +1319,30 @@ class Migration(migrations.Migration):
                         null=True,
                     ),
                 ),
-                ("is_automatic", models.BooleanField(db_default=True)),
-                ("max_recoveries", models.PositiveIntegerField(db_default=0)),
-                ("cooldown_seconds", models.PositiveIntegerField(db_default=3600)),
-                (
-                    "exhausted_action",
-                    models.TextField(choices=[("hold", "Hold"), ("give_up", "Give up")], db_default="hold"),
-                ),
+                ("max_recoveries", models.PositiveIntegerField(db_default=10, default=10)),
+                ("cooldown_seconds", models.PositiveIntegerField(db_default=60, default=60)),
                 ("message_type", models.CharField(blank=True, db_default="", default="", max_length=500)),
                 ("source", models.CharField(blank=True, db_default="", default="", max_length=200)),
-                ("waits_for_canary", models.BooleanField(db_default=False, default=False)),
-                ("is_safe_to_repeat", models.BooleanField(db_default=False, default=False)),
                 ("error_class", models.CharField(blank=True, db_default="", default="", max_length=200)),
                 ("error_code", models.CharField(blank=True, db_default="", default="", max_length=200)),
+                ("position", models.IntegerField(db_default=0, default=0)),
+                ("is_default", models.BooleanField(db_default=False, default=False)),
+                (
+                    "mode",
+                    models.TextField(
+                        choices=[
+                            ("manual", "Leave to a person"),
+                            ("recover", "Recover failures"),
+                            ("repeat", "Also recover tasks that may have done their work"),
+                        ],
+                        db_default="recover",
+                        default="recover",
+                    ),
+                ),
+                (
+                    "retries_after_deploy",
+                    models.BooleanField(db_default=False, default=False, verbose_name="retry after a deploy"),
+                ),
             ],
             options={
                 "verbose_name": "recovery policy",
@@ -1253,35 +1350,29 @@ class Migration(migrations.Migration):
                 "db_table": "deadletters_recovery_policies",
                 "required_db_vendor": "postgresql",
                 "constraints": [
+                    models.UniqueConstraint(
+                        fields=("cause", "failure_reason", "source", "message_type", "error_class", "error_code"),
+                        name="deadletters_recovery_policies_unique",
+                        nulls_distinct=False,
+                    ),
                     models.CheckConstraint(
-                        condition=models.Q(("exhausted_action__in", ["hold", "give_up"])),
-                        name="deadletters_recovery_policies_action_valid",
+                        condition=models.Q(("mode__in", ["manual", "recover", "repeat"])),
+                        name="deadletters_recovery_policies_mode_valid",
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
-                            ("is_automatic", False), models.Q(("cause", ""), _negated=True), _connector="OR"
-                        ),
-                        name="deadletters_recovery_policies_automatic_has_cause",
-                    ),
-                    models.CheckConstraint(
-                        condition=models.Q(
-                            ("is_safe_to_repeat", False),
+                            models.Q(("mode", "repeat"), _negated=True),
                             models.Q(
-                                ("is_automatic", True),
                                 models.Q(("source", ""), _negated=True),
                                 models.Q(("message_type", ""), _negated=True),
                                 models.Q(("message_type__contains", "*"), _negated=True),
                             ),
                             _connector="OR",
                         ),
-                        name="deadletters_recovery_policies_declares_one_task",
-                    ),
-                    models.UniqueConstraint(
-                        fields=("cause", "failure_reason", "source", "message_type", "error_class", "error_code"),
-                        name="deadletters_recovery_policies_unique",
-                        nulls_distinct=False,
+                        name="deadletters_recovery_policies_repeats_one_task",
                     ),
                 ],
+                "ordering": ["is_default", "position", "id"],
             },
         ),
         migrations.CreateModel(
@@ -1291,7 +1382,7 @@ class Migration(migrations.Migration):
                 (
                     "kind",
                     models.TextField(
-                        choices=[("manual", "Manual"), ("schedule", "Scheduled"), ("replay", "Build retry")]
+                        choices=[("manual", "Manual"), ("schedule", "Automatic"), ("build_retry", "After a deploy")]
                     ),
                 ),
                 (
@@ -1339,7 +1430,6 @@ class Migration(migrations.Migration):
                 ("stop_reason", models.TextField(db_default="")),
                 ("stop_params", models.JSONField(null=True)),
                 ("dispatched_at", models.DateTimeField(null=True)),
-                ("recent_failure_count", models.IntegerField(null=True)),
                 ("row_version", models.IntegerField(db_default=1)),
                 ("failing_since", models.DateTimeField(null=True)),
                 (
@@ -1359,16 +1449,15 @@ class Migration(migrations.Migration):
                 ),
                 ("generation_source", models.TextField(db_default="")),
                 ("confirmed_at", models.DateTimeField(null=True)),
-                ("restarted_at", models.DateTimeField(null=True)),
+                ("opened_at", models.DateTimeField(null=True)),
                 ("has_passed_canary", models.BooleanField(db_default=False)),
-                ("cleared_at", models.DateTimeField(null=True)),
-                ("last_probe_id", models.UUIDField(null=True)),
-                ("next_probe_at", models.DateTimeField(null=True)),
+                ("next_canary_at", models.DateTimeField(null=True)),
                 ("probe_count", models.IntegerField(db_default=0)),
-                ("wait_ends_at", models.DateTimeField(null=True)),
                 ("waiting_since", models.DateTimeField(null=True)),
                 ("destination", models.TextField(db_default="")),
                 ("pause_reason", models.TextField(db_default="")),
+                ("has_gate", models.BooleanField(db_default=False, default=False)),
+                ("interrupted_at", models.DateTimeField(null=True)),
             ],
             options={
                 "verbose_name": "recovery run",
@@ -1391,14 +1480,12 @@ class Migration(migrations.Migration):
                         fields=["fingerprints"], name="deadletters_runs_fingerprints"
                     ),
                     models.Index(
-                        condition=models.Q(("kind", "replay")),
+                        condition=models.Q(("kind", "build_retry")),
                         fields=["generation"],
                         name="deadletters_runs_generation",
                     ),
                     models.Index(
-                        condition=models.Q(("wait_ends_at__isnull", False)),
-                        fields=["finished_at"],
-                        name="deadletters_runs_waits",
+                        condition=models.Q(("has_gate", True)), fields=["finished_at"], name="deadletters_runs_gates"
                     ),
                 ],
                 "constraints": [
@@ -1417,13 +1504,6 @@ class Migration(migrations.Migration):
                             _connector="OR",
                         ),
                         name="deadletters_recovery_runs_ended_has_time",
-                    ),
-                    models.CheckConstraint(
-                        condition=models.Q(
-                            ("kind__in", ["manual", "schedule", "replay"]),
-                            ("state__in", ["preparing", "ready", "running", "paused", "stopped", "finished"]),
-                        ),
-                        name="deadletters_recovery_runs_state_and_kind_valid",
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
@@ -1452,8 +1532,15 @@ class Migration(migrations.Migration):
                         ),
                         name="deadletters_recovery_runs_json_objects",
                     ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("kind__in", ["manual", "schedule", "build_retry"]),
+                            ("state__in", ["preparing", "ready", "running", "paused", "stopped", "finished"]),
+                        ),
+                        name="deadletters_recovery_runs_state_and_kind_valid",
+                    ),
                     models.UniqueConstraint(
-                        condition=models.Q(("kind", "replay")),
+                        condition=models.Q(("finished_at", None), ("kind", "build_retry")),
                         fields=("group_id", "generation", "generation_source"),
                         name="deadletters_recovery_runs_one_build_retry",
                     ),
@@ -1507,7 +1594,7 @@ class Migration(migrations.Migration):
                             (2, "Held"),
                             (3, "Recovered"),
                             (4, "Given up"),
-                            (5, "Redelivered (unconfirmed)"),
+                            (5, "Unconfirmed"),
                         ]
                     ),
                 ),
@@ -1553,14 +1640,6 @@ class Migration(migrations.Migration):
                         to="deadletters.alertrule",
                     ),
                 ),
-                ("read_until", models.DateTimeField(null=True)),
-                ("group_changed_at", models.DateTimeField(null=True)),
-                ("due_at", models.DateTimeField(null=True)),
-                ("announced_at", models.DateTimeField(null=True)),
-                ("started_at", models.DateTimeField(null=True)),
-                ("failed_at", models.DateTimeField(null=True)),
-                ("needed_person_at", models.DateTimeField(null=True)),
-                ("letters", models.IntegerField(null=True)),
             ],
             options={
                 "db_table": "deadletters_alerts",
@@ -1790,13 +1869,13 @@ class Migration(migrations.Migration):
                     models.TextField(
                         choices=[
                             ("recovered", "Recovered"),
-                            ("redelivered", "Redelivered (unconfirmed)"),
+                            ("redelivered", "Unconfirmed"),
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
                             ("timed_out", "Timed out"),
                             ("skipped", "Skipped"),
                             ("refused", "Not completed"),
-                            ("withdrawn", "Withdrawn"),
+                            ("withdrawn", "Cancelled"),
                         ],
                         null=True,
                     ),
@@ -1817,6 +1896,7 @@ class Migration(migrations.Migration):
                 ("source_reason", models.TextField(editable=False, null=True)),
                 ("replaced_fingerprint", models.CharField(editable=False, max_length=16, null=True)),
                 ("is_recovery_counted", models.BooleanField(db_default=False, editable=False)),
+                ("recovery_policy_id", models.BigIntegerField(editable=False, null=True)),
             ],
             options={
                 "db_table": "deadletters_occurrences",
@@ -1827,7 +1907,17 @@ class Migration(migrations.Migration):
                         fields=["-recovery_ended_at"],
                         include=("outcome",),
                         name="deadletters_occurrences_ended",
-                    )
+                    ),
+                    models.Index(
+                        condition=models.Q(("recovery_policy_id__isnull", False)),
+                        fields=["recovery_policy_id", "-recovery_sent_at"],
+                        name="deadletters_occurrences_policy",
+                    ),
+                    models.Index(
+                        condition=models.Q(("outcome__in", ["timed_out", "refused", "withdrawn"])),
+                        fields=["recovery_ended_at"],
+                        name="deadletters_occurrences_unsure",
+                    ),
                 ],
                 "constraints": [
                     models.UniqueConstraint(fields=("dead_letter", "number"), name="deadletters_occurrences_numbered"),
@@ -1866,9 +1956,9 @@ class Migration(migrations.Migration):
                     models.TextField(
                         choices=[
                             ("waiting", "Waiting"),
-                            ("sent", "Sent"),
+                            ("sent", "Recovering"),
                             ("recovered", "Recovered"),
-                            ("redelivered", "Redelivered (unconfirmed)"),
+                            ("redelivered", "Unconfirmed"),
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
                             ("skipped", "Skipped"),
@@ -1897,11 +1987,10 @@ class Migration(migrations.Migration):
                         to="deadletters.recoveryrun",
                     ),
                 ),
-                ("is_probe", models.BooleanField(db_default=False)),
                 ("call_id", models.UUIDField(editable=False, null=True)),
                 ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("return_count", models.IntegerField(db_default=0)),
                 ("is_retrying", models.BooleanField(db_default=False)),
+                ("sends_left", models.IntegerField(null=True)),
             ],
             options={
                 "verbose_name": "recovery item",
@@ -1921,6 +2010,21 @@ class Migration(migrations.Migration):
                     ),
                     models.Index(
                         condition=models.Q(("state", "sent")), fields=["deadline_at"], name="deadletters_items_overdue"
+                    ),
+                    models.Index(
+                        models.F("run"),
+                        models.F("state"),
+                        models.OrderBy(models.F("sends_left"), descending=True),
+                        django.db.models.functions.text.MD5(
+                            django.db.models.functions.comparison.Cast("item_id", models.TextField())
+                        ),
+                        condition=models.Q(("sends_left__isnull", False)),
+                        name="deadletters_items_canaries",
+                    ),
+                    models.Index(
+                        condition=models.Q(("sends_left__isnull", False), ("sent_at__isnull", False)),
+                        fields=["run", "-sent_at"],
+                        name="deadletters_items_latest",
                     ),
                 ],
                 "constraints": [
@@ -2108,16 +2212,6 @@ class Migration(migrations.Migration):
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("is_stopped", models.BooleanField(db_default=False)),
                 ("counts_sequence", models.BigIntegerField(null=True)),
-                (
-                    "fail_on_logged_error",
-                    django.contrib.postgres.fields.ArrayField(
-                        base_field=models.TextField(),
-                        db_default=models.Value(
-                            [], django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), size=None)
-                        ),
-                        size=None,
-                    ),
-                ),
                 ("routes", models.JSONField(db_default=models.Value({}, models.JSONField()))),
                 (
                     "checks",
@@ -2130,30 +2224,8 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("fail_on_logged_exception", models.BooleanField(null=True)),
-                (
-                    "ignore_logged_errors",
-                    django.contrib.postgres.fields.ArrayField(
-                        base_field=models.TextField(),
-                        db_default=models.Value(
-                            [], django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), size=None)
-                        ),
-                        size=None,
-                    ),
-                ),
                 ("description_digest", models.TextField(db_default="")),
                 ("heartbeat_delay", models.DurationField(db_default=datetime.timedelta(0))),
-                (
-                    "patterns_hash",
-                    models.GeneratedField(
-                        db_persist=True,
-                        expression=models.Func(
-                            output_field=models.BigIntegerField(),
-                            template="hash_array_extended(fail_on_logged_error, 1)"
-                            " # hash_array_extended(ignore_logged_errors, 2)",
-                        ),
-                        output_field=models.BigIntegerField(),
-                    ),
-                ),
                 (
                     "routes_hash",
                     models.GeneratedField(
@@ -2167,13 +2239,28 @@ class Migration(migrations.Migration):
                         output_field=models.BigIntegerField(),
                     ),
                 ),
+                ("visibility_timeout", models.IntegerField(db_default=0)),
+                ("logged_errors", models.JSONField(db_default=models.Value([], models.JSONField()))),
+                (
+                    "patterns_hash",
+                    models.GeneratedField(
+                        db_persist=True,
+                        expression=models.Func(
+                            "logged_errors", 0, function="jsonb_hash_extended", output_field=models.BigIntegerField()
+                        ),
+                        output_field=models.BigIntegerField(),
+                    ),
+                ),
             ],
             options={
                 "db_table": "deadletters_source_workers",
                 "default_permissions": (),
                 "required_db_vendor": "postgresql",
                 "constraints": [models.UniqueConstraint(fields=("source", "worker_id"), name="deadletters_workers_id")],
-                "indexes": [models.Index(fields=["source", "first_seen_at"], name="deadletters_workers_first_seen")],
+                "indexes": [
+                    models.Index(fields=["source", "first_seen_at"], name="deadletters_workers_first_seen"),
+                    models.Index(fields=["source", "visibility_timeout"], name="deadletters_workers_visibility"),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -2241,10 +2328,6 @@ class Migration(migrations.Migration):
                 ("digest", models.CharField(max_length=64)),
                 ("key_id", models.CharField(max_length=16)),
                 ("actor_id", models.TextField()),
-                (
-                    "sources",
-                    django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
-                ),
                 ("can_reveal", models.BooleanField()),
                 ("started_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("advanced_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
@@ -2347,7 +2430,8 @@ class Migration(migrations.Migration):
                 ("last_logged_at", models.DateTimeField(null=True)),
                 ("started_at", models.DateTimeField(null=True)),
                 ("failure_reported_at", models.DateTimeField(null=True)),
-                ("without_exception", models.BigIntegerField(db_default=0)),
+                ("failed_attempts", models.BigIntegerField(db_default=0)),
+                ("last_success_at", models.DateTimeField(null=True)),
             ],
             options={
                 "db_table": "deadletters_task_counts",
@@ -2455,5 +2539,159 @@ class Migration(migrations.Migration):
                 "required_db_vendor": "postgresql",
             },
         ),
+        migrations.CreateModel(
+            name="Incident",
+            fields=[
+                ("id", models.UUIDField(default=uuid.uuid4, primary_key=True, serialize=False)),
+                ("group_id", models.UUIDField()),
+                ("started_at", models.DateTimeField()),
+                ("last_failed_at", models.DateTimeField(null=True)),
+                ("is_new_error", models.BooleanField(default=False)),
+                ("regressed_at", models.DateTimeField(null=True)),
+                ("is_announced", models.BooleanField(default=False)),
+                ("has_ended", models.BooleanField(default=False)),
+                (
+                    "named_tasks",
+                    django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
+                ),
+                ("due_at", models.DateTimeField(null=True)),
+                (
+                    "rule",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="incidents",
+                        to="deadletters.alertrule",
+                    ),
+                ),
+                ("announced_letters", models.BigIntegerField(default=0)),
+                (
+                    "overdue_tasks",
+                    django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
+                ),
+                ("paged_queue", models.TextField(default="")),
+                (
+                    "called_groups",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.UUIDField(), db_default=[], default=list, size=None
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_incidents",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+                "indexes": [
+                    models.Index(fields=["rule", "group_id", "started_at"], name="deadletters_incidents_group")
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="IncidentLetter",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("dead_letter_id", models.UUIDField()),
+                ("failed_at", models.DateTimeField(null=True)),
+                (
+                    "incident",
+                    models.ForeignKey(
+                        db_constraint=False,
+                        db_index=False,
+                        null=True,
+                        on_delete=django.db.models.deletion.DO_NOTHING,
+                        related_name="+",
+                        to="deadletters.incident",
+                    ),
+                ),
+                (
+                    "rule",
+                    models.ForeignKey(
+                        db_constraint=False,
+                        db_index=False,
+                        on_delete=django.db.models.deletion.DO_NOTHING,
+                        related_name="incident_letters",
+                        to="deadletters.alertrule",
+                    ),
+                ),
+                ("first_failed_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+            ],
+            options={
+                "db_table": "deadletters_incident_letters",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+                "indexes": [
+                    models.Index(fields=["rule", "incident", "id"], name="deadletters_incident_members"),
+                    models.Index(fields=["dead_letter_id"], name="deadletters_incident_letter"),
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="GroupMinute",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "fingerprint",
+                        "version",
+                        "minute",
+                        "generation",
+                        "source_table",
+                        blank=True,
+                        editable=False,
+                        primary_key=True,
+                        serialize=False,
+                    ),
+                ),
+                ("fingerprint", models.CharField(max_length=16)),
+                ("version", models.SmallIntegerField()),
+                ("minute", models.DateTimeField()),
+                ("generation", models.TextField()),
+                ("source_table", models.TextField()),
+                ("occurrence_count", models.IntegerField()),
+            ],
+            options={
+                "db_table": "deadletters_group_minutes",
+                "required_db_vendor": "postgresql",
+            },
+        ),
+        migrations.CreateModel(
+            name="Stall",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("source", models.TextField()),
+                ("lane", models.TextField()),
+                ("started_at", models.DateTimeField()),
+                ("is_partial", models.BooleanField(default=False)),
+                ("first_seen_at", models.DateTimeField()),
+                ("is_announced", models.BooleanField(default=False)),
+                ("called_at", models.DateTimeField(null=True)),
+                ("has_ended", models.BooleanField(default=False)),
+                (
+                    "rule",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="stalls",
+                        to="deadletters.alertrule",
+                    ),
+                ),
+                (
+                    "called_groups",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.UUIDField(), db_default=[], default=list, size=None
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_stalls",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+                "indexes": [models.Index(fields=["rule", "source"], name="deadletters_stalls_queue")],
+            },
+        ),
+        # PostgreSQL names a constraint after its column, and keeps that name when the column is renamed. These
+        # renames give a new database the constraint names that existing databases have.
+        migrations.RenameField("recoverypolicy", "cooldown_seconds", "first_delay_seconds"),
+        migrations.RenameField("recoveryrun", "probe_count", "canary_count"),
         RunPostgreSQL([STORAGE, STATISTICS, TRIGRAM_INDEX], RunPostgreSQL.noop),
     ]
