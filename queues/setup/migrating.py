@@ -187,8 +187,12 @@ class GuardedOperations(SeparateDatabaseAndState):
         self.action = f"The migration {migration}"
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        with self._run_guarded(schema_editor.connection, from_state):
-            super().database_forwards(app_label, schema_editor, from_state, to_state)
+        # If Django's editor has deferred statements, such as the indexes of a new table, Django records the migration
+        # only after the commit. An interruption could then leave tables that `migrate` neither knows nor can create.
+        # A nested editor runs those statements as it exits, so the record is written in the migration's transaction.
+        connection = schema_editor.connection
+        with self._run_guarded(connection, from_state), connection.schema_editor() as nested_editor:
+            super().database_forwards(app_label, nested_editor, from_state, to_state)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
         with self._run_guarded(schema_editor.connection, from_state):
@@ -226,7 +230,11 @@ def _with_lock_timeout_and_advice(connection: BaseDatabaseWrapper, action: str) 
             case errors.LockNotAvailable() | errors.DeadlockDetected():
                 advice = "Stop the workers, or look for a long transaction in pg_stat_activity"
             case errors.InsufficientPrivilege():
-                advice = "Connect as the role that owns the tables"
+                # PostgreSQL has one error code for a role that is not the owner and for an owner without a privilege.
+                advice = (
+                    "Connect as the role that owns the tables. If you already do, grant that role the missing "
+                    "privilege, such as CREATE on the schema"
+                )
             case errors.QueryCanceled():
                 advice = "Raise statement_timeout"
             case errors.DependentObjectsStillExist():

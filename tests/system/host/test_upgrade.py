@@ -76,6 +76,7 @@ def assert_same_schema(database, other):
 @with_each_dump
 @pytest.mark.essential
 def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered(old_host, migrated_database):
+    old_host.query(f"REVOKE TEMP ON DATABASE {old_host.database} FROM PUBLIC, CURRENT_USER")
     before = read_contents(old_host)
     assert "queues.W010" in old_host.manage("check", "--database", "default").stderr
 
@@ -275,6 +276,19 @@ def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_
     assert read_contents(old_host) == contents
     old_host.manage("migrate")
     assert_same_schema(old_host.database, migrated_database)
+
+
+@pytest.mark.parametrize(("fixture", "name"), [("new_host", "0037_lifecycle"), ("old_host", "0077_emergencies")])
+def test_migrate_resumes_after_it_stopped_while_recording_a_migration(request, migrated_database, fixture, name):
+    host = request.getfixturevalue(fixture)
+    host.manage("migrate", "contenttypes")
+    host.query(f"ALTER TABLE django_migrations ADD CONSTRAINT interruption CHECK (name <> '{name}')")
+    assert "interruption" in host.manage("migrate", check=False).stderr
+    host.query("ALTER TABLE django_migrations DROP CONSTRAINT interruption")
+
+    host.manage("migrate")
+
+    assert_same_schema(host.database, migrated_database)
 
 
 def test_migrations_do_not_drop_the_hosts_objects(host):
