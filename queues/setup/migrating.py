@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from django.apps import apps
+from django.apps.registry import Apps
 from django.conf import settings
 from django.core.management import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, router, transaction
@@ -150,9 +151,9 @@ def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migratio
     """Drop an app's definitions with the first migration that is unapplied, and delete related rows with the last."""
     first, last = migrations[0], migrations[-1]
 
-    def uninstall(*_: Any) -> None:
-        # Refuse now, instead of when the app is half removed.
-        tables = [model._meta.db_table for model in apps.get_app_config(first.app_label).get_models()]
+    def uninstall(historical_apps: Apps, _schema_editor: Any) -> None:
+        # Refuse now, instead of when the app is half removed. The database may have the tables of an earlier version.
+        tables = [model._meta.db_table for model in historical_apps.get_app_config(first.app_label).get_models()]
         _refuse_to_drop(definitions.find_host_dependents(connection, tables))
         definitions.uninstall(connection, first.app_label)
 
