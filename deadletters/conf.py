@@ -26,6 +26,10 @@ MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
 MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
+REMOVED_SETTINGS = {
+    "episode_quiet_seconds": "rename it to INCIDENT_QUIET_SECONDS",
+    "wait_seconds": "a recovery policy now waits for an outage",
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -216,12 +220,10 @@ def _is_path(value: object) -> bool:
 def conf() -> Conf:
     """Return the current settings. Raises InvalidSetting for an unknown key or an invalid value."""
     values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "DEADLETTERS", {}).items()}
-    if "episode_quiet_seconds" in values:  # Its name in 0.3.0.
-        values["incident_quiet_seconds"] = values.pop("episode_quiet_seconds")
-    if "wait_seconds" in values:
-        raise InvalidSetting("WAIT_SECONDS", values["wait_seconds"], "unset: a recovery policy now waits for an outage")
     allowed = {field.name for field in fields(Conf)}
     for name, value in values.items():
+        if name in REMOVED_SETTINGS:
+            raise InvalidSetting(name.upper(), value, f"unset: {REMOVED_SETTINGS[name]}")
         if name not in allowed:
             raise InvalidSetting(
                 name.upper(), value, "a known setting: " + ", ".join(sorted(key.upper() for key in allowed))

@@ -7,6 +7,7 @@ from typing import Any
 
 from celery import Celery, signals
 
+from deadletters.client.logged_errors import reject_removed_options
 from deadletters.client.logs import log
 from deadletters.client.sending.reporter import Dashboard
 from deadletters.client.storage.capture import Capture, Options
@@ -51,6 +52,7 @@ def connect(
     """
     if not isinstance(app, Celery):
         raise TypeError(f"connect() takes the Celery app, not {type(app).__name__}.")
+    reject_removed_options(options)
     checked = Options(**options)
     arguments = {"URL": url, "TOKEN": token, "BUILD": build, "SPOOL_DIR": spool_dir, "CA_FILE": ca_file}
 

@@ -8,6 +8,19 @@ from deadletters.common.failures.reasons import SourceReason
 REASONS = {"all": SourceReason.ERROR_LOGGED, "exceptions": SourceReason.EXCEPTION_LOGGED, "none": None}
 """The values of the option, with the reason of the letters that each gives."""
 
+_REPLACEMENTS = {
+    "fail_on_logged_exception": "If it was true, add '*': 'exceptions' as the last entry of logged_errors.",
+    "fail_on_logged_error": "Map its patterns to 'all' in logged_errors, as in {'mail.*': 'all'}.",
+    "ignore_logged_errors": "Map its patterns to 'none' at the start of logged_errors, as in {'mail.*': 'none'}.",
+}
+
+
+def reject_removed_options(options: Mapping[str, Any]) -> None:
+    """Raise ValueError if `options` has one of the options that `logged_errors` has replaced."""
+    for name, advice in _REPLACEMENTS.items():
+        if name in options:
+            raise ValueError(f"The option {name} has been removed. {advice}")
+
 
 def check(option: Any) -> None:
     """Raise ValueError unless the option maps patterns to `REASONS`."""
@@ -29,7 +42,7 @@ def merge(*options: Mapping[str, str]) -> dict[str, str]:
 
 
 def convert_lists(ignored: Sequence[str], failing: Sequence[str]) -> dict[str, str]:
-    """Return the option that has the effect of `ignore_logged_errors` and `fail_on_logged_error`."""
+    """Return the option that has the effect of a 0.3.0 client's `ignore_logged_errors` and `fail_on_logged_error`."""
     if "*" in ignored:
         return {"*": "none"}
     return merge(dict.fromkeys(ignored, "none"), dict.fromkeys(failing, "all"))

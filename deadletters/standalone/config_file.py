@@ -16,7 +16,6 @@ KEYS = {
     "subject_links",
     "observation_seconds",
     "incident_quiet_seconds",
-    "episode_quiet_seconds",  # Its name in 0.3.0.
     "sign_in",
 }
 MAX_IDLE_MINUTES = 365 * 24 * 60
@@ -36,6 +35,8 @@ def read_config_file() -> dict[str, Any]:
         config = _expand(tomllib.loads(Path(path).read_text(encoding="utf-8")))
     except (OSError, ValueError) as error:
         raise SystemExit(f"{VARIABLE}: cannot read {path}: {error}") from None
+    if "episode_quiet_seconds" in config:
+        raise SystemExit(f"{VARIABLE}: rename episode_quiet_seconds to incident_quiet_seconds in {path}.")
     if unknown := config.keys() - KEYS:
         raise SystemExit(f"{VARIABLE}: unknown key {min(unknown)!r} in {path}.")
     connectors = config.get("connectors", {})

@@ -42,6 +42,8 @@ try:
 except StartupError as exc:
     raise SystemExit(str(exc)) from None
 
+env.reject_renamed(old_name="DEADLETTERS_EPISODE_QUIET_SECONDS", new_name="DEADLETTERS_INCIDENT_QUIET_SECONDS")
+
 DEBUG = env.flag("DEADLETTERS_DEBUG", default=False)
 ALLOWED_HOSTS = env.comma_list("DEADLETTERS_ALLOWED_HOSTS", ["127.0.0.1", "localhost", "[::1]"])
 CSRF_TRUSTED_ORIGINS = env.comma_list("DEADLETTERS_TRUSTED_ORIGINS", [])
@@ -244,12 +246,7 @@ DEADLETTERS: dict[str, Any] = {
     "RETENTION_STORAGE": "archive" if ARCHIVE_DIR else None,
     "ERASURE_KEYS": env.text("DEADLETTERS_ERASURE_KEYS").split(),
     "ALERT_CHANNELS": get_alert_channels(),
-    "INCIDENT_QUIET_SECONDS": env.number(
-        "DEADLETTERS_INCIDENT_QUIET_SECONDS",
-        default=env.number("DEADLETTERS_EPISODE_QUIET_SECONDS", default=3600, minimum=1, maximum=86_400),  # In 0.3.0.
-        minimum=1,
-        maximum=86_400,
-    ),
+    "INCIDENT_QUIET_SECONDS": env.number("DEADLETTERS_INCIDENT_QUIET_SECONDS", default=3600, minimum=1, maximum=86_400),
     "BASE_URL": get_base_url(ALLOWED_HOSTS, is_https=HTTPS),
     "METRICS_TOKEN": env.text("DEADLETTERS_METRICS_TOKEN"),
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),

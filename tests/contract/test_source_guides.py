@@ -7,8 +7,6 @@ from pathlib import Path
 import pytest
 from django.utils.module_loading import import_string
 
-from deadletters.common.heartbeats import REPLACED_OPTIONS
-
 GUIDES = Path(__file__).parents[2] / "docs" / "how-to"
 
 
@@ -30,4 +28,4 @@ def test_every_option_is_documented(path: str, pages: list[str]) -> None:
     options = {parameter.name for parameter in parameters if parameter.kind is Parameter.KEYWORD_ONLY}
     text = "\n".join((GUIDES / page).read_text() for page in pages)
 
-    assert options - set(REPLACED_OPTIONS) <= set(re.findall(r"`(\w+)`", text))
+    assert options <= set(re.findall(r"`(\w+)`", text))

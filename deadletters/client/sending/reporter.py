@@ -364,7 +364,7 @@ class Reporter(threading.Thread):
             "is_stopped": is_stopped,
             "has_broker": not self.was_broker_lost,
             "checks": ["signature", MOVES_CHECK, check_task.NAME],
-            "logged_errors": self.capture.options.merged_logged_errors,
+            "logged_errors": dict(self.capture.options.logged_errors),
         }
 
     def have_counts_changed(self) -> bool:

@@ -50,7 +50,6 @@ from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
-from deadletters.common.heartbeats import REPLACED_OPTIONS
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import escape_controls, safe_str
@@ -98,8 +97,6 @@ class Options:
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
         max_worker_deaths: After this many deaths, a task is removed from the broker instead of being run again.
         allow_pickle: Whether to publish a pickle that a remote dashboard sends. Unpickling can run any code.
-        fail_on_logged_exception, fail_on_logged_error, ignore_logged_errors: Replaced by `logged_errors`. They cause
-            a warning, and apply to the tasks that it does not name.
     """
 
     exclude: Sequence[str | type[BaseException]] = ()
@@ -112,16 +109,11 @@ class Options:
     report_running: bool = True
     max_worker_deaths: int | None = None
     allow_pickle: bool = False
-    fail_on_logged_exception: bool | None = None
-    fail_on_logged_error: Sequence[str] = ()
-    ignore_logged_errors: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         self._check_exclude()
         logged_errors.check(self.logged_errors)
-        if not isinstance(self.fail_on_logged_exception, bool | None):
-            raise ValueError("fail_on_logged_exception must be true or false.")  # noqa: TRY004
-        self._check_lists()
+        self._check_broker_aliases()
         if not isinstance(self.shutdown_seconds, int | float) or not 0 <= self.shutdown_seconds <= 3600:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
@@ -133,36 +125,18 @@ class Options:
         if cap is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
             raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_DEATHS}.")
 
-    @cached_property
-    def merged_logged_errors(self) -> dict[str, str]:
-        """`logged_errors`, with the effect of the options that it has replaced."""
-        lists = logged_errors.convert_lists(self.ignore_logged_errors, self.fail_on_logged_error)
-        others = {"*": "exceptions"} if self.fail_on_logged_exception else {}
-        return logged_errors.merge(self.logged_errors, lists, others)
-
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
         """Return which of a task's logged errors make a letter: all (ERROR_LOGGED), EXCEPTION_LOGGED or None."""
         names = {task_name, escape_controls(task_name)}  # The dashboard knows only the escaped name.
-        for pattern, value in self.merged_logged_errors.items():
+        for pattern, value in self.logged_errors.items():
             if any(fnmatchcase(name, pattern) for name in names):
                 return logged_errors.REASONS[value]
         return None
 
-    def describe_replaced(self) -> str:
-        """Return a warning about the replaced options that are set, or "" if there are none."""
-        names = [name for name in REPLACED_OPTIONS if getattr(self, name) not in (None, ())]
-        if not names:
-            return ""
-        advice = f"Set logged_errors={self.merged_logged_errors!r} instead."
-        if not self.merged_logged_errors:
-            advice = "Logged errors give no letters by default, so logged_errors need not be set."
-        return f"Remove {' and '.join(names)} from the options, which a later version will refuse. {advice}"
-
-    def _check_lists(self) -> None:
-        for name in ("fail_on_logged_error", "ignore_logged_errors", "broker_aliases"):
-            values = getattr(self, name)
-            if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
-                raise ValueError(f"{name} must be a list of strings.")
+    def _check_broker_aliases(self) -> None:
+        aliases = self.broker_aliases
+        if not isinstance(aliases, list | tuple) or not all(isinstance(alias, str) for alias in aliases):
+            raise ValueError("broker_aliases must be a list of strings.")
 
     def _check_exclude(self) -> None:
         if not isinstance(self.exclude, list | tuple):
@@ -365,9 +339,7 @@ class Capture:
         self.uncertain_spools = uncertain
 
     def find_warnings(self) -> Iterator[str]:
-        """Describe the ways in which this process can miss failures, and its outdated options."""
-        if replaced := self.options.describe_replaced():
-            yield replaced
+        """Describe the ways in which this process can miss failures."""
         if self.options.warn_if_temporary and is_temporary(self.spool.directory):
             yield (
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "

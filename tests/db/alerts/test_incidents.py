@@ -212,9 +212,8 @@ def test_outages_during_a_pause_of_the_checks_stay_apart(orders):
     assert check() == []
 
 
-@pytest.mark.parametrize("name", ["INCIDENT_QUIET_SECONDS", "EPISODE_QUIET_SECONDS"])
-def test_outage_that_heals_before_the_first_check_is_announced(orders, settings, name):
-    settings.DEADLETTERS = {**settings.DEADLETTERS, name: 5}
+def test_outage_that_heals_before_the_first_check_is_announced(orders, settings):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "INCIDENT_QUIET_SECONDS": 5}
     dead_letter_messages(1)
     heal(orders)
     pass_time(seconds=5)

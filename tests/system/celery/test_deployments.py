@@ -161,8 +161,8 @@ def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy
         skip_or_fail("This test needs the Git history")
     with ZipFile(archive) as files:
         files.extractall(old)
-    old_options = {"logged_errors": None, "fail_on_logged_exception": True}
-    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"}, **old_options)
+    # The old client does not know `logged_errors`.
+    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"}, logged_errors=None)
     fail(deployment, ["original", "inserted", "renamed"])
     deployment.fix()
     recover(deployment, user, ["original"])

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from deadletters import bootstrap
-from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus, SourceWorker
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
 from tests.support.notifications import check_alerts, get_gist
 from tests.support.workers import eventually
 from tests.system.celery.setups import Setup
@@ -55,11 +55,3 @@ def test_worker_with_a_read_only_root_captures_into_its_spool(deploy, setup):
     project = Project(deploy, setup, variables={"READ_ONLY_ROOT": "1"})
 
     assert "CardDeclined" in project.wait_for_letter(project.send("fail")).error_text
-
-
-def test_worker_with_replaced_options_starts_with_their_effect_and_a_warning(deploy):
-    project = Project(deploy, SETUPS[0], logged_errors={}, fail_on_logged_error=["log_without_exception"])
-
-    assert project.wait_for_letter(project.send("log_without_exception")).source_reason == "error_logged"
-    eventually(SourceWorker.objects.filter(warnings__0__contains="logged_errors=").exists, "the page has the warning")
-    assert "Remove fail_on_logged_error" in (project.deployment.directory / "worker.log").read_text()

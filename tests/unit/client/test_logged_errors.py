@@ -1,20 +1,15 @@
 """The option `logged_errors`, and the three that it has replaced."""
 
 import pytest
+from celery import Celery
 
+from deadletters.client.connecting import connect
+from deadletters.client.logged_errors import convert_lists
 from deadletters.client.storage.capture import Capture, Options
+from deadletters.connectors.celery import CeleryConnector
 
 TASKS = ("mail.send", "mail.ping", "other")
 ALL, EXCEPTIONS = "error_logged", "exception_logged"
-REPLACED = [
-    ({"fail_on_logged_exception": True}, [EXCEPTIONS] * 3),
-    ({"fail_on_logged_exception": False}, [None] * 3),
-    ({"fail_on_logged_exception": False, "fail_on_logged_error": ["mail.*"]}, [ALL, ALL, None]),
-    ({"fail_on_logged_error": ["mail.*"], "ignore_logged_errors": ["*.ping"]}, [ALL, None, None]),
-    ({"fail_on_logged_error": ["mail.*"], "ignore_logged_errors": ["*"]}, [None] * 3),
-    ({"fail_on_logged_error": ["*"], "fail_on_logged_exception": False}, [ALL] * 3),
-    ({"ignore_logged_errors": ["mail.*"], "logged_errors": {"mail.send": "all"}}, [ALL, None, None]),
-]
 
 
 def list_reasons(**options):
@@ -37,24 +32,35 @@ def test_invalid_option_is_named(value):
         Options(logged_errors=value)
 
 
-@pytest.mark.parametrize("value", ["mail.*", True, [ValueError]])
-def test_replaced_option_must_be_a_list_of_names(value):
-    with pytest.raises(ValueError, match="fail_on_logged_error"):
-        Options(fail_on_logged_error=value)
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("fail_on_logged_exception", True),
+        ("fail_on_logged_exception", False),
+        ("fail_on_logged_error", ["mail.*"]),
+        ("ignore_logged_errors", []),
+    ],
+)
+def test_removed_option_is_refused_with_its_replacement(name, value):
+    message = f"{name} .* logged_errors"
+
+    with pytest.raises(ValueError, match=message):
+        connect(Celery(set_as_current=False), **{name: value})
+    with pytest.raises(ValueError, match=message):
+        CeleryConnector("celery", **{name: value})
 
 
-@pytest.mark.parametrize(("options", "reasons"), REPLACED)
-def test_replaced_options_keep_their_effect(options, reasons):
-    assert list_reasons(**options) == reasons
-
-
-@pytest.mark.parametrize(("options", "reasons"), REPLACED)
-def test_warning_names_the_replaced_options_and_an_option_with_their_effect(tmp_path, options, reasons):
-    (warning,) = Capture(tmp_path, "", Options(warn_if_temporary=False, **options)).find_warnings()
-
-    advice = warning.partition("Set ")[2].removesuffix(" instead.")
-    assert [name for name in options if name not in warning] == []
-    assert list_reasons(**eval(f"dict({advice})")) == reasons
+@pytest.mark.parametrize(
+    ("ignored", "failing", "reasons"),
+    [
+        ([], ["mail.*"], [ALL, ALL, None]),
+        (["*.ping"], ["mail.*"], [ALL, None, None]),
+        (["*"], ["mail.*"], [None] * 3),
+        ([], ["*"], [ALL] * 3),
+    ],
+)
+def test_lists_that_an_old_client_reports_become_an_option_with_their_effect(ignored, failing, reasons):
+    assert list_reasons(logged_errors=convert_lists(ignored, failing)) == reasons
 
 
 def test_current_options_cause_no_warning(tmp_path):
