@@ -16,14 +16,15 @@ from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.runs import start_run
 from tests.support.sources import always_fail
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 def advance_two_hours():
     elapsed = timedelta(hours=2)
-    DeadLetter.objects.update(last_recovery_at=F("last_recovery_at") - elapsed)
-    RecoveryItem.objects.update(deadline_at=F("deadline_at") - elapsed, ended_at=F("ended_at") - elapsed)
+    own(DeadLetter).update(last_recovery_at=F("last_recovery_at") - elapsed)
+    own(RecoveryItem).update(deadline_at=F("deadline_at") - elapsed, ended_at=F("ended_at") - elapsed)
 
 
 def test_run_stops_after_one_attempt_per_canary(work, operator):
@@ -59,11 +60,11 @@ def test_undrained_single_recovery_times_out(work):
 
     assert timeouts.sweep() == 1
 
-    assert (DeadLetter.objects.get().recovery_status, work.rows()) == (RecoveryStatus.PENDING, [])
-    assert Occurrence.objects.get().outcome == RecoveryOutcome.TIMED_OUT
+    assert (own(DeadLetter).get().recovery_status, work.rows()) == (RecoveryStatus.PENDING, [])
+    assert own(Occurrence).get().outcome == RecoveryOutcome.TIMED_OUT
     recover(letter_id, "ann")
     work.drain()
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.RECOVERED
 
 
 def test_undrained_run_letter_is_open_again_after_its_item_times_out(work, operator):
@@ -73,7 +74,7 @@ def test_undrained_run_letter_is_open_again_after_its_item_times_out(work, opera
     for status in (RecoveryStatus.RECOVERING, RecoveryStatus.PENDING):
         advance_two_hours()
         assert timeouts.sweep() == 1
-        assert DeadLetter.objects.get().recovery_status == status
+        assert own(DeadLetter).get().recovery_status == status
 
 
 @pytest.mark.parametrize("state", ["leased", "retrying"])

@@ -24,7 +24,7 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
-from deadletters.recovery import services, timeouts
+from deadletters.recovery import pausing, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.runs import get_run
 from deadletters.triage.groups import rollup
@@ -74,6 +74,15 @@ def decide(decision, user, letter=None, run_id=None):
         rollup.roll_up()
         return change_group(group_id=own(FailureGroup).get().pk, user=user, changes=HOLD).cancellation
     return change_letter(dead_letter_id=letter.pk, user=user, action=decision).cancellation
+
+
+def test_pause_of_a_source_withdraws_only_its_recoveries(operator):
+    paused, other = RemoteWorker("billing").fail(), RemoteWorker("shipping").fail(id="task-2")
+    send(operator, paused, other)
+
+    pausing.pause(user=operator, sources=["billing"])
+
+    assert dict(own(RecoveryItem).values_list("dead_letter_id", "state")) == {paused.pk: "waiting", other.pk: "sent"}
 
 
 @pytest.mark.parametrize("decision", STATUS_BY_DECISION)

@@ -25,9 +25,10 @@ from queues.db import fetch_all, fetch_value
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure, with_warnings
 from tests.support.runs import reason_counts
+from tests.support.unrelated import own
 from tests.support.waiting import automate_imports
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 BODY, HEADERS = "[[42], {}, {}]", {"task": "billing.charge", "id": "task-1"}
 START = timezone.now() - timedelta(minutes=30)
@@ -64,12 +65,12 @@ def send(worker, *records):
 
 
 def get_state():
-    letter = DeadLetter.objects.get(source_table="billing")
+    letter = own(DeadLetter).get(source_table="billing")
     return letter.recovery_status, {warning.code for warning in letter.get_warning_details()}
 
 
 def recover(user):
-    assert services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=user, acknowledge_warnings=True).is_sent
+    assert services.recover(dead_letter_id=own(DeadLetter).get().pk, user=user, acknowledge_warnings=True).is_sent
 
 
 @pytest.fixture
@@ -112,10 +113,8 @@ def test_reports_give_one_state_in_any_order(worker, records, status, codes):
             send(worker, *order)
 
             assert get_state() == (status, codes), order
-            decision = fetch_value(
-                "SELECT decision FROM deadletters_decide(%s, now())", [[DeadLetter.objects.get().pk]]
-            )
-            is_automatic = decision == "scheduled" and DeadLetter.objects.get().next_recovery_at is not None
+            decision = fetch_value("SELECT decision FROM deadletters_decide(%s, now())", [[own(DeadLetter).get().pk]])
+            is_automatic = decision == "scheduled" and own(DeadLetter).get().next_recovery_at is not None
             assert is_automatic == (status == OPEN and not codes), order
             transaction.set_rollback(True)
 
@@ -124,7 +123,7 @@ def test_reports_give_one_state_in_any_order(worker, records, status, codes):
 def test_dead_letter_copy_ends_the_wait(worker, rest):
     send(worker, QUEUED, *rest)
 
-    assert DeadLetter.objects.filter(warnings__isnull=True).count() == DeadLetter.objects.count() == 1
+    assert own(DeadLetter).filter(warnings__isnull=True).count() == own(DeadLetter).count() == 1
 
 
 def delivery(number, **fields):
@@ -162,7 +161,7 @@ def test_redriven_task_has_a_warning_unless_every_delivery_has_failed(records, m
             for connector, message in order:
                 store_batch(connector, message)
 
-            codes = {warning.code for warning in DeadLetter.objects.get().get_warning_details()}
+            codes = {warning.code for warning in own(DeadLetter).get().get_warning_details()}
             assert ("may_have_run" in codes) == may_have_run, order
             transaction.set_rollback(True)
 
@@ -191,14 +190,14 @@ def test_headers_say_whether_beat_sent_a_task(worker, side, headers, is_periodic
     else:
         store_messages(MemoryConnector("queue"), [build_message(body=BODY.encode(), headers=HEADERS | headers)])
 
-    assert DeadLetter.objects.get().origin.get("is_periodic", False) == is_periodic
+    assert own(DeadLetter).get().origin.get("is_periodic", False) == is_periodic
 
 
 def test_worker_and_webhook_can_report_a_terminal_failure(worker):
     send(worker, error(1, source_reason="terminal"))
     store_messages(MemoryConnector("hook"), [parse_line(b'{"type": "a", "body": "", "source_reason": "terminal"}')])
 
-    assert list(DeadLetter.objects.values_list("cause", "source_reason")) == [("imported", "terminal")] * 2
+    assert list(own(DeadLetter).values_list("cause", "source_reason")) == [("imported", "terminal")] * 2
 
 
 def test_remote_report_after_the_dead_letter_copy_names_the_copy(worker):
@@ -235,7 +234,7 @@ def test_known_success_withdraws_an_unsent_recovery_and_awaits_a_sent_one(worker
 @pytest.mark.parametrize("change", [{"reopened_at": at(3)}, {"edited_version": 2}])
 def test_success_does_not_close_a_reopened_or_edited_letter(worker, first, change):
     send(worker, first)
-    DeadLetter.objects.update(**change)
+    own(DeadLetter).update(**change)
 
     send(worker, success(2))
 
@@ -248,7 +247,7 @@ def test_success_closes_only_its_own_call_in_its_own_source(worker):
 
     send(worker, success(2))
 
-    assert bytes(DeadLetter.objects.get(recovery_status=RECOVERED).envelope_raw).decode() == BODY
+    assert bytes(own(DeadLetter).get(recovery_status=RECOVERED).envelope_raw).decode() == BODY
 
 
 def test_silent_death_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain(worker, operator):
@@ -257,12 +256,10 @@ def test_silent_death_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain
     send(worker, death(1) | {"kind": "running", "worker_id": worker.id})
     check_workers(4, witness.id)
 
-    run = RecoveryRun.objects.get(
-        pk=run_services.prepare(user=operator, scope=Letters(ids=[DeadLetter.objects.get().pk]))
-    )
+    run = own(RecoveryRun).get(pk=run_services.prepare(user=operator, scope=Letters(ids=[own(DeadLetter).get().pk])))
 
     assert (run.warnings, reason_counts(run.pk)) == ([], {"in_flight": 1})
-    later = [DeadLetter.objects.get().pk, timezone.now() + OUTCOME_TIMEOUT]
+    later = [own(DeadLetter).get().pk, timezone.now() + OUTCOME_TIMEOUT]
     rows = fetch_all("SELECT code, warning_class FROM deadletters_get_warnings(%s, %s)", later)
     assert rows == [("may_be_running", "repeat")]
     send(worker, death(1))
@@ -274,13 +271,13 @@ def test_truncation_keeps_every_code(worker):
         send(worker, error(minute, *["other"] * 49, code, warnings=[f"{minute} {number}" for number in range(50)]))
 
     assert get_state() == (OPEN, {"other", "workflow", "has_copy"})
-    assert len(DeadLetter.objects.get().warnings) < 25
+    assert len(own(DeadLetter).get().warnings) < 25
 
 
 @pytest.mark.parametrize("state", ["REVOKED", "IGNORED", "RETRY"])
 def test_ending_does_not_close_a_letter_again_that_a_person_has_reopened(worker, operator, state):
     send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": state})
-    services.change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=operator, action="reopen")
+    services.change_letter(dead_letter_id=own(DeadLetter).get().pk, user=operator, action="reopen")
     recover(operator)
 
     worker.send(acknowledgement(worker.claim()[0], "released"))
@@ -291,7 +288,7 @@ def test_ending_does_not_close_a_letter_again_that_a_person_has_reopened(worker,
 @pytest.mark.parametrize(("kind", "status"), [("retry", RECOVERING), ("refusal", HELD)])
 def test_report_about_a_reopened_letter_does_not_apply_its_old_ending(worker, operator, kind, status):
     send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": "REVOKED"})
-    services.change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=operator, action="reopen")
+    services.change_letter(dead_letter_id=own(DeadLetter).get().pk, user=operator, action="reopen")
     recover(operator)
     (recovery,) = worker.claim()
     details = {"due_at": at(60), "error": "OSError", "code": "unregistered_task", "text": "No such task."}

@@ -32,7 +32,10 @@ from tests.support.html import get_form_data, select_one
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt, retry
 from tests.support.runs import item_counts, start_run
 from tests.support.scheduling import scan
+from tests.support.unrelated import own
 from tests.support.urls import get_url
+
+pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
 HOUR = timedelta(hours=1)
 DUE_AT = timezone.now() + timedelta(days=7)
@@ -121,7 +124,7 @@ def test_reports_give_the_same_state_in_any_order(worker, start, last, wait, sta
             else:
                 assert worker.send(records[name]) == ["stored"]
 
-        assert (describe(letter), item_counts(run.pk), OutboxMessage.objects.count()) == (wait, {state: 1}, 0), order
+        assert (describe(letter), item_counts(run.pk), own(OutboxMessage).count()) == (wait, {state: 1}, 0), order
 
 
 def test_only_the_latest_recovery_ends_a_hold_and_its_due_time_is_bounded(worker, operator):
@@ -191,11 +194,11 @@ def test_message_between_two_attempts_shows_when_it_is_due(handlers, start, erro
 
     send("test.Mail", {})
     drain("wh_inbox")
-    run = start(DeadLetter.objects.get(), canary=0)
+    run = start(own(DeadLetter).get(), canary=0)
     drain("wh_inbox")
 
-    due_at = InboxMessage.objects.get().scheduled_for
-    assert describe(DeadLetter.objects.get()) == (decision, due_at, line)
+    due_at = own(InboxMessage).get().scheduled_for
+    assert describe(own(DeadLetter).get()) == (decision, due_at, line)
     assert run.items.get().deadline_at == due_at + HOUR
 
 
@@ -224,7 +227,7 @@ def test_task_waits_in_the_outbox_until_its_eta(worker, operator, start, in_run)
     protocol.pass_time(7 * 86_400)
     (recovery,) = worker.claim()
     worker.send(acknowledgement(recovery, "released"))
-    assert OutboxMessage.objects.exists()  # The week does not count as waiting for the broker.
+    assert own(OutboxMessage).exists()  # The week does not count as waiting for the broker.
 
 
 def test_giving_up_withdraws_a_task_that_waits_for_its_eta(worker, operator, start):
@@ -233,7 +236,7 @@ def test_giving_up_withdraws_a_task_that_waits_for_its_eta(worker, operator, sta
 
     change_letter(dead_letter_id=letter.pk, user=operator, action="give_up")
 
-    assert (describe(letter), OutboxMessage.objects.count()) == (("given_up", None, ""), 0)
+    assert (describe(letter), own(OutboxMessage).count()) == (("given_up", None, ""), 0)
 
 
 def test_run_starts_with_a_task_that_is_due_and_keeps_calls_for_other_times(worker, start):
@@ -271,9 +274,9 @@ def test_running_the_outbox_message_now_ends_the_wait_for_its_eta(worker, operat
     letter = fail_task(worker, ETA)
     start(letter)
 
-    run_now(source="wh_outbox", message_id=OutboxMessage.objects.get().pk, user=operator)
+    run_now(source="wh_outbox", message_id=own(OutboxMessage).get().pk, user=operator)
 
-    assert (describe(letter), RecoveryItem.objects.get().delayed_until) == (("queued", None, ""), None)
+    assert (describe(letter), own(RecoveryItem).get().delayed_until) == (("queued", None, ""), None)
 
 
 def test_run_counts_scheduled_tasks_and_can_send_them_now(worker, operator, client):
@@ -286,7 +289,7 @@ def test_run_counts_scheduled_tasks_and_can_send_them_now(worker, operator, clie
     client.post(get_url("run_start", run), data | {"ignore_eta": "on"})
     dispatch_runs(AMPLE_SECONDS)
 
-    assert (len(worker.claim()), RecoveryItem.objects.filter(delayed_until=None).count()) == (2, 2)
+    assert (len(worker.claim()), own(RecoveryItem).filter(delayed_until=None).count()) == (2, 2)
 
 
 def test_policy_sends_a_task_that_is_due_before_one_that_waits_for_its_eta(worker):
@@ -299,7 +302,7 @@ def test_policy_sends_a_task_that_is_due_before_one_that_waits_for_its_eta(worke
         scan()
         dispatch_runs(AMPLE_SECONDS)
 
-    assert [item.dead_letter_id for item in RecoveryItem.objects.filter(state="sent")] == [due.pk]
+    assert [item.dead_letter_id for item in own(RecoveryItem).filter(state="sent")] == [due.pk]
 
 
 def test_run_that_stops_by_itself_withdraws_the_tasks_that_wait_for_their_eta(worker, start):

@@ -1,0 +1,145 @@
+"""The SQL functions that look up a build, a run or a group find the right row, and none that differs in one column.
+
+Each test gets `changes` to the columns of a matching row. Without changes, the function must find the row.
+"""
+
+from uuid import uuid4
+
+import pytest
+
+from deadletters.models import Disposition, FailureGroup, GroupFingerprint, RemoteSource, RunKind, RunState
+from queues.db import fetch_all, fetch_value
+from tests.support.connectors import create_worker
+from tests.support.factories import create_build, create_letter, create_run
+from tests.support.queued import from_now
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
+
+LAST_WEEK, YESTERDAY, AN_HOUR_AGO = from_now(days=-7), from_now(days=-1), from_now(hours=-1)
+
+
+def differing_in(**values):
+    """Run a test without `changes`, and then with each of these values alone."""
+    cases = [pytest.param({name: value}, id=name) for name, value in values.items()]
+    return pytest.mark.parametrize("changes", [pytest.param({}, id="match"), *cases])
+
+
+def add_build(name, seen_at=YESTERDAY, **changes):
+    fields = {"source": "billing", "service": "shop", "build": name, "first_seen_at": seen_at, "last_seen_at": seen_at}
+    return create_build(**fields | changes)
+
+
+@differing_in(source="shipping", build="v2", deployed_at=None)
+def test_build_has_been_deployed(changes):
+    add_build("v1", **changes)
+
+    assert fetch_value("SELECT deadletters_has_deployed('billing', 'v1')") is (not changes)
+
+
+@pytest.mark.parametrize("source", ["billing", "shipping"])
+@pytest.mark.parametrize("has", ["remote source", "worker", "build"])
+def test_source_follows_the_project_unless_it_has_something_of_its_own(source, has):
+    add_build("v1", source="")
+    if has == "remote source":
+        RemoteSource.objects.create(name=source)
+    elif has == "worker":
+        create_worker(source)
+    else:
+        add_build("v2", source=source)
+
+    assert fetch_value("SELECT deadletters_follows_project('billing')") is (source != "billing")
+
+
+@differing_in(source="shipping", service="mail", last_seen_at=LAST_WEEK, deployed_at=None)
+def test_build_is_replaced_by_a_later_one_of_its_service(changes):
+    add_build("v1")
+    add_build("v1", source="stock")
+    add_build("v2", AN_HOUR_AGO, **changes)
+
+    assert fetch_value("SELECT deadletters_is_replaced('v1', 'billing')") is (not changes)
+
+
+@differing_in(service="mail", first_seen_at=LAST_WEEK)
+def test_later_build_of_the_same_service_includes_a_fix(changes):
+    add_build("fix")
+    add_build("v2", AN_HOUR_AGO, **changes)
+    add_build("v3", AN_HOUR_AGO)
+    add_build("fix", source="stock")
+    add_build("v2", AN_HOUR_AGO, source="stock")
+
+    assert fetch_value("SELECT deadletters_includes_fix('billing', 'v2', 'fix')") is (not changes)
+
+
+@differing_in(source="shipping", service="stock", last_seen_at=LAST_WEEK)
+def test_failure_in_another_service_is_retried_only_after_a_rollback_of_this_one(changes):
+    build = add_build("v1", LAST_WEEK, last_seen_at=AN_HOUR_AGO)
+    add_build("mail-1", service="mail")
+    add_build("mail-1", source="stock")
+    add_build("v2", AN_HOUR_AGO, **changes)
+    query = "SELECT deadletters_has_build_changed(b, 'mail-1', %s, now()) FROM deadletters_generations b WHERE id = %s"
+
+    assert fetch_value(query, [YESTERDAY, build.pk]) is (not changes)
+
+
+@differing_in(kind=RunKind.MANUAL, generation="v1", generation_source="shipping", created_at=LAST_WEEK)
+def test_letter_was_offered_to_a_build_since_its_deploy(changes):
+    letter, other_letter = create_letter(), create_letter()
+    add_build("v1")
+    build = add_build("v2", from_now())
+    add_build("v3", from_now(), service="mail")
+    add_build("v3", from_now(), source="stock")
+    run = {"kind": RunKind.BUILD_RETRY, "generation": "v2", "generation_source": "billing", "created_at": AN_HOUR_AGO}
+    create_run([letter], **run | changes)
+    query = "SELECT deadletters_was_offered(%s, 1, %s)"
+
+    assert fetch_value(query, [letter.pk, build.pk]) is (not changes)
+    assert not fetch_value(query, [other_letter.pk, build.pk])
+
+
+@differing_in(starts_at=None, finished_at=YESTERDAY, stop_reason="requested", has_gate=True)
+def test_letter_waits_in_a_run_that_has_started_and_is_not_ending(changes):
+    letter = create_letter()
+    create_run([create_letter()], state=RunState.RUNNING, starts_at=LAST_WEEK)
+    run = create_run([letter], **{"state": RunState.RUNNING, "starts_at": YESTERDAY} | changes)
+
+    rows = fetch_all("SELECT run_id FROM deadletters_get_waiting_run(%s, now())", [letter.pk])
+
+    assert [row.run_id for row in rows] == ([] if changes else [run.pk])
+
+
+@differing_in(group_id=uuid4(), kind=RunKind.MANUAL, has_gate=False, sources=["shipping"])
+def test_gate_belongs_to_one_group_and_source(changes):
+    letter, other_letter, group_id = create_letter(), create_letter(), uuid4()
+    create_run([other_letter])
+    gate = {"group_id": group_id, "kind": RunKind.SCHEDULE, "has_gate": True, "sources": ["billing"]}
+    create_run([letter], **gate | changes)
+    query = "SELECT count(*) FROM deadletters_get_gate(%s, 'billing', %s) WHERE has_letter"
+
+    assert fetch_value(query, [group_id, letter.pk]) == (0 if changes else 1)
+    assert fetch_value(query, [group_id, other_letter.pk]) == 0
+
+
+@differing_in(fingerprint="another", version=3)
+def test_hold_of_a_group_covers_the_letters_with_its_fingerprint(changes):
+    letter = create_letter(error_fingerprint="held", error_fingerprint_version=2)
+    hold = {"held_at": YESTERDAY, "operator_disposition": Disposition.HOLD_INDEFINITELY}
+    group = FailureGroup.objects.create(group_id=uuid4(), **hold)
+    GroupFingerprint.objects.create(group=group, **{"fingerprint": "held", "version": 2} | changes)
+
+    restriction = fetch_value("SELECT restriction FROM deadletters_get_restriction(%s, now())", [letter.pk])
+
+    assert restriction == (None if changes else "held")
+
+
+@differing_in(source="shipping")
+def test_visibility_timeout_is_that_of_the_source(changes):
+    create_worker(**{"source": "billing", "visibility_timeout": 60} | changes)
+
+    assert fetch_value("SELECT deadletters_get_visibility_timeout('billing') IS NOT NULL") is (not changes)
+
+
+def test_linked_tasks_are_those_of_the_letter():
+    create_letter(origin={"linked_tasks": [["billing.refund", 1]]})
+    letter = create_letter(origin={"linked_tasks": [["billing.mail", 1]]})
+
+    assert fetch_value("SELECT deadletters_get_manual_links(%s)", [letter.pk]) == ["billing.mail"]
