@@ -66,6 +66,9 @@ HISTORIES = {
     "recover_in_run publish retry": State("retrying", "sent", "sent"),
     "recover_in_run publish retry wait": State("retrying", "sent", "sent"),
     "recover_in_run claim release": State("queued", "sent", "sent", cycle=1, is_queued=True),
+    "recover publish fail recover_by_policy": State(
+        "queued", "failed_again sent", sends=2, policy_sends=1, is_queued=True
+    ),
     "recover_elsewhere": State("queued", "sent", cycle=1, is_queued=True),
     "prepare_run recover publish retry dispatch_run": State("retrying", "sent", "skipped:recovering"),
     # The recovery has an outcome.

@@ -1,4 +1,4 @@
-"""The SQL functions that look up a build, a run or a group find the right row, and none that differs in one column.
+"""The SQL functions that look up a build, run, group or letter find the right row, and none that differs in one column.
 
 Each test gets `changes` to the columns of a matching row. Without changes, the function must find the row.
 """
@@ -7,7 +7,15 @@ from uuid import uuid4
 
 import pytest
 
-from deadletters.models import Disposition, FailureGroup, GroupFingerprint, RemoteSource, RunKind, RunState
+from deadletters.models import (
+    Disposition,
+    FailureGroup,
+    GroupFingerprint,
+    RecoveryStatus,
+    RemoteSource,
+    RunKind,
+    RunState,
+)
 from queues.db import fetch_all, fetch_value
 from tests.support.connectors import create_worker
 from tests.support.factories import create_build, create_letter, create_run
@@ -143,3 +151,32 @@ def test_linked_tasks_are_those_of_the_letter():
     letter = create_letter(origin={"linked_tasks": [["billing.mail", 1]]})
 
     assert fetch_value("SELECT deadletters_get_manual_links(%s)", [letter.pk]) == ["billing.mail"]
+
+
+@differing_in(
+    origin={"digest": "another"}, source_table="shipping", dead_lettered_at=LAST_WEEK, status=RecoveryStatus.RECOVERED
+)
+def test_new_letter_inherits_the_sends_of_an_identical_message_without_an_outcome(changes):
+    fields = {
+        "origin": {"digest": "same"},
+        "source_table": "billing",
+        "dead_lettered_at": AN_HOUR_AGO,
+        "status": RecoveryStatus.RECOVERING,
+    }
+    create_letter(recovery_attempts=2, **fields | changes)
+
+    assert fetch_value("SELECT deadletters_get_inherited_count('billing', 'same', now())") == (0 if changes else 2)
+
+
+@differing_in(reopened_at=None, status=RecoveryStatus.RECOVERED, origin={}, metadata='{"headers": {}}')
+def test_reopened_task_warns_that_its_workflow_has_continued(changes):
+    fields = {
+        "reopened_at": YESTERDAY,
+        "origin": {"linked_tasks": [["billing.mail", 1]]},
+        "metadata": '{"headers": {"deadletters-workflow-sent": "task-1"}}',
+    }
+    letter = create_letter(**fields | changes)
+
+    codes = [row.code for row in fetch_all("SELECT code FROM deadletters_get_warnings(%s)", [letter.pk])]
+
+    assert ("workflow" in codes) is (not changes)

@@ -3,9 +3,11 @@
 import pytest
 from django.utils import timezone
 
+from deadletters.models import DeadLetter
 from queues import append_event
-from queues.db import execute, fetch_all
+from queues.db import execute, fetch_all, fetch_value
 from queues.models import DeadEvent, Perspective, PerspectiveEvent, PerspectiveSubscription, StoredEvent
+from tests.support.rows import move_with_sql
 from tests.support.unrelated import own
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
@@ -41,3 +43,14 @@ def test_facts_about_an_event_are_those_of_one_perspective(events):
     assert [row.is_dead for row in rows] == [True, False]
     assert [row.is_queued for row in rows] == [False, True]
     assert [row.is_passed for row in rows] == [False, False]
+
+
+def test_letters_of_the_catch_up_are_moved_once_each(events):
+    for work_id in own(PerspectiveEvent).values_list("pk", flat=True):
+        move_with_sql(work_id, source="wh_perspective_events")
+
+    may_have_more = [fetch_value("SELECT deadletters_reorder_events('totals', 1)") for _ in range(3)]
+
+    assert may_have_more == [True, True, False]
+    moved = own(DeadLetter).filter(source_row__position__lt=0)
+    assert [letter.perspective_name for letter in moved] == ["totals", "totals"]

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.db import transaction
+from django.db.models.functions import Now
 
 from deadletters.models import DeadLetter
 from queues import publish
@@ -310,3 +311,14 @@ def test_failures_recorded_during_write_are_not_lost(configure):
     circuits.write()
 
     assert Destination.objects.get().failures == 4000
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("state", "other_state"), [("open", "closed"), ("closed", "open")])
+def test_success_reports_a_change_only_if_its_own_circuit_was_open(state, other_state):
+    times = {"opened_at": Now(), "retry_at": Now()}
+    Destination.objects.create(name="another", state=other_state, failures=1, **times)
+    Destination.objects.create(name="bank", state=state, failures=1, **times)
+
+    assert bool(save_failures(0)) is (state == "open")
+    assert Destination.objects.get(name="another").failures == 1
