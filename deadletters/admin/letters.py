@@ -5,7 +5,7 @@ from typing import Any
 
 from django import forms
 from django.contrib import admin
-from django.db.models import BLANK_CHOICE_DASH, Q, QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 
@@ -174,7 +174,7 @@ class DeadLetterAdmin(TriageAdmin):
             if action.values and obj and action.applies_to(obj) and action.is_permitted(request.user, obj)
         ]
         field = form_class.base_fields["action"]
-        field.widget.choices = [*BLANK_CHOICE_DASH, *choices]
+        field.widget.choices = [("", "---------"), *choices]
         if "give_up" in dict(choices):
             released = find_released_messages(DeadLetter.objects.filter(pk=obj.pk))
             context = {"released": released, "condition": "If you give up:"}

@@ -7,7 +7,6 @@ from django import forms
 from django.contrib import admin
 from django.contrib.auth.models import Group
 from django.core.exceptions import PermissionDenied
-from django.db.models import BLANK_CHOICE_DASH
 from django.http import HttpRequest, HttpResponse
 
 from deadletters.admin.base import AuditedAdmin
@@ -26,7 +25,7 @@ class SourceLimitForm(OptimisticLockForm):
     auth_group_id = forms.TypedChoiceField(
         label="Auth group",
         coerce=int,
-        choices=lambda: [*BLANK_CHOICE_DASH, *Group.objects.order_by("name").values_list("pk", "name")],
+        choices=lambda: [("", "---------"), *Group.objects.order_by("name").values_list("pk", "name")],
         help_text="Members keep the permissions that they have directly or through other groups.",
     )
     sources = forms.MultipleChoiceField(

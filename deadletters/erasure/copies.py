@@ -207,7 +207,7 @@ class Copies:
         for source in {source for _id, source in messages}:
             ids = [message_id for message_id, message_source in messages if message_source == source]
             entries = DeliveryLogEntry.objects.filter(message_id__in=ids, source=source)
-            entries = entries.exclude(failure_message=None, failure_detail=None)
+            entries = entries.exclude(failure_message__isnull=True, failure_detail__isnull=True)
             count += entries.update(failure_message=None, failure_detail=None)
         return count
 

@@ -9,7 +9,7 @@ from allauth.socialaccount.models import SocialAccount
 from django.contrib import admin
 from django.contrib.admin.utils import unquote
 from django.contrib.auth import admin as auth_admin
-from django.contrib.auth.models import Group, User
+from django.contrib.auth.models import Group, Permission, User
 from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest, HttpResponse
@@ -165,7 +165,10 @@ def _get_values(obj: Model) -> dict[str, str]:
     names = [field.name for field in obj._meta.concrete_fields if field.name not in AUTOMATIC_FIELDS | SECRET_FIELDS]
     values = {name: getattr(obj, name) for name in names}
     for field in obj._meta.many_to_many:
-        values[field.name] = ", ".join(sorted(map(str, getattr(obj, field.name).select_related())))
+        related_rows = getattr(obj, field.name).all()
+        if field.related_model is Permission:  # The description of a permission includes its content type.
+            related_rows = related_rows.select_related("content_type")
+        values[field.name] = ", ".join(sorted(map(str, related_rows)))
     return {name: "" if value is None else str(value) for name, value in values.items()}
 
 

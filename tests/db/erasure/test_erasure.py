@@ -381,6 +381,19 @@ def test_batch_that_times_out_is_repeated_in_smaller_batches(lead, settings, mon
     assert erase(lead).letters == 1
 
 
+def test_only_attempts_with_an_error_count_as_erased(lead):
+    letter = create_letter(subjects=CUSTOMER)
+    log_attempt(failure_message=NAME)
+    log_attempt(failure_detail={"message": NAME})
+    log_attempt()
+    DeliveryLogEntry.objects.update(message_id=letter.source_id)
+
+    report = erase(lead)
+
+    assert report.copies["delivery_log"] == 2
+    assert set(DeliveryLogEntry.objects.values_list("failure_message", "failure_detail")) == {(None, None)}
+
+
 def test_hold_on_the_subject_stops_the_erasure(lead, monkeypatch):
     monkeypatch.setattr(steps, "PURGE_BATCH_SIZE", 1)
     for _ in range(2):
