@@ -3,6 +3,8 @@
 #   run       Start the dashboard, a worker and the demo.
 #   test      Run the tests in tests/quick.txt, which touch every feature. Pass pytest options or other paths in ARGS.
 #   test-all  Run the other tests too, including the slow ones.
+#   retest    Run the tests in ARGS, and keep the servers for the next time. `make retest-stop` stops them.
+#   coverage  Report the branch coverage of all fast tests, or of those in ARGS.
 #   lint      Check formatting, complexity, types, import layers, settings, migrations and the documentation.
 #   dist      Build the sdist and the wheel of both distributions into dist/, and check them.
 #   bench     Run the benchmarks, or one of them with ONLY=name.
@@ -20,7 +22,7 @@
 #   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.
 .DEFAULT_GOAL := run
 .PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
-.PHONY: kafka test-kafka java screenshots dist
+.PHONY: kafka test-kafka java screenshots dist retest retest-stop coverage ci-tools
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -49,6 +51,15 @@ test: $(INSTALLED)
 
 test-all: $(INSTALLED) celery-oldest
 	@$(PYTEST) -m "not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
+
+retest: $(INSTALLED)
+	@$(PY) -m tests.retest run $(ARGS)
+
+retest-stop:
+	@[ ! -d .retest ] || $(PY) -m tests.retest stop
+
+coverage: $(INSTALLED)
+	@$(PYTEST) -m "not slow and not exhaustive" --cov --cov-report=term --cov-report=html $(ARGS)
 
 test-celery: $(INSTALLED) celery-oldest
 	@$(PYTEST) tests/system/celery $(ARGS)
@@ -125,7 +136,7 @@ screenshots: $(INSTALLED)
 	@$(PY) -m tests.screenshots
 
 clean:
-	rm -rf .venv .venv-* build dist .complexipy_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv .venv-* .retest build dist .complexipy_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(RUNNABLE): requirements-run.lock pyproject.toml
