@@ -40,6 +40,12 @@ QUICK_TESTS = $(shell grep ^tests/ tests/quick.txt)
 RUNNABLE = .venv/.installed-run
 INSTALLED = .venv/.installed-dev
 
+# Creates the directory $(1) with the packages $(2).
+define conda_forge
+@command -v micromamba >/dev/null || { echo "Installing $(2) needs micromamba." >&2; exit 1; }
+micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$(CURDIR)/$(1)" $(2) >/dev/null
+endef
+
 run: $(RUNNABLE)
 	@$(PY) -m deadletters.standalone run
 
@@ -85,9 +91,15 @@ system-packages:
 rabbitmq4: .venv-rabbitmq4/bin/rabbitmq-server
 
 .venv-rabbitmq4/bin/rabbitmq-server:
-	@command -v micromamba >/dev/null || { echo "Installing RabbitMQ 4 needs micromamba." >&2; exit 1; }
-	micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$(CURDIR)/.venv-rabbitmq4" \
-	  'rabbitmq-server=4.2' >/dev/null
+	$(call conda_forge,.venv-rabbitmq4,rabbitmq-server=4.2)
+
+ci-tools: .venv-tools/bin/actionlint
+
+.venv-tools/bin/actionlint:
+	$(call conda_forge,.venv-tools,actionlint docker-compose shellcheck)
+
+.venv-python/bin/python%:
+	$(call conda_forge,.venv-python,python=$*)
 
 kafka: java .venv-kafka/apache/.installed .venv-kafka/spring/.installed
 

@@ -3,6 +3,7 @@
 import gc
 import os
 from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import hypothesis
@@ -44,7 +45,10 @@ hypothesis.settings.load_profile("deadletters")
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Shuffle the tests in the same way each time, unless a seed is given."""
+    """Shuffle the tests in the same way each time, unless a seed is given, and allow single tests in `testpaths`."""
+    if config.args_source == pytest.Config.ArgsSource.TESTPATHS:
+        # Pytest treats these as patterns of file names, and would drop the single tests of `tests/quick.txt`.
+        config.args = list(config.getini("testpaths"))
     if not IS_RANDOM and config.getoption("randomly_seed", None) == "default":
         config.option.randomly_seed = 1
 
@@ -71,6 +75,21 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000)  # At the default, collections still take 4%.
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Append the failed tests to the file TEST_FAILURES_FILE, for the summary of `.ci/run`."""
+    path = os.environ.get("TEST_FAILURES_FILE")
+    reports = terminalreporter.getreports("failed") + terminalreporter.getreports("error")
+    is_xdist_worker = hasattr(config, "workerinput")  # The controller has the reports of all workers.
+    if not path or not reports or is_xdist_worker:
+        return
+    lines = sorted({report.nodeid for report in reports})
+    seed = config.getoption("randomly_seed", None)
+    if IS_RANDOM and seed is not None:
+        lines.append(f"with --randomly-seed={seed}")
+    with Path(path).open("a") as file:
+        file.write("\n".join(lines) + "\n")
 
 
 @pytest.fixture(scope="session", autouse=True)

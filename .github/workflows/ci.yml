@@ -15,8 +15,33 @@ concurrency:
   group: ${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  GATE_OPTION: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '--full' || '' }}
+
 jobs:
-  gate:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: List the steps of the gate
+        id: list
+        shell: bash # Naming the shell turns on pipefail.
+        run: |
+          steps=$(.ci/run --list ${{ env.GATE_OPTION }} | jq --raw-input --null-input --compact-output '[inputs]')
+          echo "steps=$steps" >>"$GITHUB_OUTPUT"
+
+  step:
+    name: ${{ matrix.step }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
@@ -38,12 +63,20 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - name: Short gate
-        if: github.event_name == 'push' || github.event_name == 'pull_request'
-        run: .ci/run
       - name: Install Java and Maven
-        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        if: matrix.step == 'kafka'
         run: apt-get install -y -qq --no-install-recommends default-jdk-headless maven
-      - name: Full gate
-        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: .ci/run --full
+      - name: Run the step
+        run: .ci/run ${{ env.GATE_OPTION }} ${{ matrix.step }}
+
+  # This is the check for a branch protection rule. It always runs, because GitHub counts a skipped job as passed.
+  gate:
+    needs: step
+    if: always()
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - name: Check that every step has passed
+        env:
+          RESULT: ${{ needs.step.result }}
+        run: test "$RESULT" = success

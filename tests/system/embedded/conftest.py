@@ -36,12 +36,15 @@ def start(shared_tmp: Path) -> Iterator[Starter]:
     """Return a function that starts `deadletters` with merged output. Processes are killed after the test.
 
     The output goes to a pipe, unless `log` is given. Pass it for a long-running process, which a full pipe would block.
+    TEST_STANDALONE_SCRIPT can name the `deadletters` script of another installation.
     """
     started: list[subprocess.Popen[str]] = []
     defaults = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data"), "DEADLETTERS_PORT": str(get_free_port())}
 
     def start(*arguments: str, log: Path | None = None, **environment: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "deadletters.standalone", *arguments]
+        if script := os.environ.get("TEST_STANDALONE_SCRIPT"):
+            command = [script, *arguments]
         variables = os.environ | defaults | environment
         with log.open("w") if log else nullcontext(subprocess.PIPE) as output:
             process = subprocess.Popen(

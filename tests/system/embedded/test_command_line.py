@@ -16,10 +16,14 @@ from http.cookiejar import CookieJar
 from importlib import import_module
 from pathlib import Path
 
+import psycopg
 import pytest
+from bs4 import BeautifulSoup
+from django.urls import reverse
 
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.paths import cache_dir
+from deadletters.standalone.embedded.urls import database_url
 from tests.support.launcher import TIMEOUT_SECONDS, Starter, server_pids, wait_until
 
 SLOW_HANDLER = """
@@ -33,6 +37,16 @@ def work(message):
     Path("started").touch()
     time.sleep(20)  # Longer than the grace period of the other processes.
     Path("finished").touch()
+"""
+BROKEN_HANDLER = """
+from pathlib import Path
+import queues
+
+@queues.handles("billing.Charge")
+def charge(message):
+    if not Path("fixed").exists():
+        raise queues.Terminal(ValueError("The card was declined"))
+    Path("charged").write_text(queues.__file__)
 """
 UNREACHABLE_SERVERS = {"DATABASE_URL": "postgresql://127.0.0.1:1/name", "CELERY_BROKER_URL": "redis://127.0.0.1:1"}
 """These save starting the embedded servers, for a test that needs neither."""
@@ -389,7 +403,54 @@ def test_backup_of_an_external_database_uses_the_requested_version(start: Starte
     assert (read_output(process), process.returncode, dump.exists()) == ("", 0, True)
 
 
+@pytest.mark.slow
+def test_installation_shows_and_recovers_a_letter(start: Starter, shared_tmp: Path, monkeypatch) -> None:
+    """`.ci/run standalone` runs this test on the wheel, with the libraries that pip chooses."""
+    (shared_tmp / "billing").mkdir()
+    (shared_tmp / "billing" / "handlers.py").write_text(BROKEN_HANDLER)
+    monkeypatch.chdir(shared_tmp)
+    monkeypatch.setenv("DEADLETTERS_APPS", "billing")
+    for name in ("PYTHONPATH", "DJANGO_SETTINGS_MODULE", "DEADLETTERS_CAPTURE_CELERY"):
+        monkeypatch.delenv(name, raising=False)
+    process = start("run", DEADLETTERS_LOG_LEVEL="WARNING")
+    url = wait_for_start(process)[1]
+    browser = sign_in(url, "admin", read_password(shared_tmp / "data"))
+    assert browser is not None
+
+    def fetch(path: str) -> str:
+        with browser.open(urllib.parse.urljoin(url, path), timeout=TIMEOUT_SECONDS) as response:
+            return response.read().decode()
+
+    def manage(*arguments: str) -> None:
+        command = start("manage", *arguments)
+        output = read_output(command)
+        assert command.returncode == 0, output
+
+    assert fetch(BeautifulSoup(fetch("/"), "html.parser").select_one("link[rel=stylesheet]")["href"])
+    manage("shell", "-c", "import queues; queues.send('billing.Charge', {})")
+    with psycopg.connect(database_url(shared_tmp / "data"), autocommit=True) as database:
+        query = "SELECT dead_letter_id FROM wh_dead_letters"
+        wait_until(lambda: database.execute(query).fetchall(), "the message is dead-lettered")
+        [(letter_id,)] = database.execute(query)
+    assert "The card was declined" in fetch(reverse("deadletters:letter_detail", args=[letter_id]))
+
+    (shared_tmp / "fixed").touch()
+    manage("dead_letters", "recover", str(letter_id), "--wait")
+
+    imported_module = Path((shared_tmp / "charged").read_text())
+    if "TEST_STANDALONE_SCRIPT" in os.environ:
+        assert "site-packages" in imported_module.parts
+    process.terminate()
+    output = read_output(process)
+    assert process.returncode == 0, output
+
+
 def can_sign_in(url: str, user: str, password: str) -> bool:
+    return sign_in(url, user, password) is not None
+
+
+def sign_in(url: str, user: str, password: str) -> urllib.request.OpenerDirector | None:
+    """Return an opener that has the session's cookie, or None if the sign-in was refused."""
     cookies = CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))
     page = url + "accounts/login/?next=/admin/"
@@ -397,7 +458,7 @@ def can_sign_in(url: str, user: str, password: str) -> bool:
     token = next(cookie.value for cookie in cookies if cookie.name == "csrftoken")
     form = {"login": user, "password": password, "csrfmiddlewaretoken": token or ""}
     with browser.open(urllib.request.Request(page, urllib.parse.urlencode(form).encode())) as response:
-        return str(response.url) == url + "admin/"
+        return browser if response.url == url + "admin/" else None
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="requires root")
