@@ -141,6 +141,7 @@ BEGIN
            array_agg(r.dead_letter_id) FILTER (WHERE r.outcome = 'sent' AND r.source = 'wh_outbox')
       INTO v_sent, v_skipped, v_sources, v_outgoing
       FROM deadletters_recover_batch(v_requests, p_actor, p_kind, p_generation, p_now) r;
+    -- Few messages have an ETA. Leaving out the others only keeps this object small.
     SELECT jsonb_object_agg(t.item_id, t.due_at) INTO v_etas
       FROM unnest(v_outgoing) AS letter(id), deadletters_get_latest_token(letter.id) t WHERE t.due_at IS NOT NULL;
 
