@@ -16,13 +16,14 @@
 #   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
 #   test-kafka       Run the tests that need Java: a real Kafka broker, Spring, Kafka Connect and Kafka Streams.
 #   test-machines    Silence the database, a web server, a worker and the broker in turn, or one with ONLY=name.
+#   test-mutations   Drop random conditions from the SQL, and list those that the tests do not need. Try ARGS=--help.
 #   screenshots      Regenerate the pictures in docs/images from the demo. It needs Chromium.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 #   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.
 .DEFAULT_GOAL := run
 .PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
-.PHONY: kafka test-kafka java screenshots dist retest retest-stop coverage ci-tools
+.PHONY: kafka test-kafka java screenshots dist retest retest-stop coverage ci-tools test-mutations
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -72,6 +73,9 @@ test-celery: $(INSTALLED) celery-oldest
 
 test-kafka: kafka $(INSTALLED)
 	@$(PYTEST) -m "kafka and not exhaustive" $(ARGS)
+
+test-mutations: $(INSTALLED)
+	@$(SERVICES) $(PY) -m tests.mutation $(ARGS)
 
 test-machines: $(INSTALLED)
 	@$(PY) -m tests.bench.machines $(ONLY) $(ARGS)
