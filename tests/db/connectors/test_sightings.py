@@ -217,3 +217,15 @@ def test_argument_stops_being_a_subject_when_the_worker_names_it_as_a_secret():
     report("worker", args="hunter2", parameters="password")
 
     assert not subjects.exists()
+
+
+def test_late_report_of_an_earlier_failure_does_not_replace_the_latest_error(connectors, lead):
+    report("queue")
+    letter = recover_and_drain(own(DeadLetter).get(), lead)
+    report("worker", token=connectors["queue"].redelivered[0].token, failure=Failure(message="KeyError: price"))
+
+    report("worker")
+
+    letter.refresh_from_db()
+    assert letter.occurrences.get(number=1).error_text == ERROR.text
+    assert letter.error_line == "KeyError: price"

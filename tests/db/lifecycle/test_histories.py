@@ -154,6 +154,9 @@ HISTORIES = {
     "recover_in_run publish wait recover_in_run publish switch_delivery fail": State(
         "in_flight", "failed_again unsent", "failed_again sent", warnings="in_flight", cycle=3, sends=2
     ),
+    "recover publish wait recover_in_run publish switch_delivery fail end_wait": State(
+        "in_flight", "failed_again unsent", "timed_out:wait_ended", warnings="in_flight", cycle=3, sends=2
+    ),
     "recover_in_run publish wait recover_in_run publish fail switch_delivery succeed": State(
         "recovered", "recovered unsent", "recovered failed_again", cycle=3, sends=2
     ),

@@ -8,6 +8,7 @@ from uuid import uuid4
 import pytest
 
 from deadletters.models import (
+    AlertRule,
     Disposition,
     FailureGroup,
     GroupFingerprint,
@@ -180,3 +181,22 @@ def test_reopened_task_warns_that_its_workflow_has_continued(changes):
     codes = [row.code for row in fetch_all("SELECT code FROM deadletters_get_warnings(%s)", [letter.pk])]
 
     assert ("workflow" in codes) is (not changes)
+
+
+@differing_in(is_enabled=False, kind="run_stopped", source="shipping", message_type="billing.*", scope="new")
+def test_long_wait_is_overdue_unless_an_alert_rule_watches_its_whole_source(changes):
+    AlertRule.objects.create(**{"name": "On call", "kind": "incident", "channel": "chat"} | changes)
+    gate = {"group_id": uuid4(), "kind": RunKind.SCHEDULE, "has_gate": True, "sources": ["billing"]}
+    create_run(state=RunState.RUNNING, starts_at=YESTERDAY, waiting_since=YESTERDAY, **gate)
+
+    assert fetch_value("SELECT count(*) FROM deadletters_list_overdue_groups(now())") == (1 if changes else 0)
+
+
+@pytest.mark.parametrize("number_sent_by_policy", [1, 2])
+def test_disabled_schedule_withdraws_a_recovery_only_if_a_policy_sent_that_one(number_sent_by_policy):
+    letter = create_letter(status=RecoveryStatus.RECOVERING, last_event="send", occurrence_count=2)
+    letter.occurrences.filter(number=number_sent_by_policy).update(is_recovery_counted=True)
+
+    unwanted = fetch_value("SELECT deadletters_find_unwanted(p_is_enabled => false)")
+
+    assert unwanted == ([letter.pk] if number_sent_by_policy == 2 else [])

@@ -120,6 +120,14 @@ def test_manually_detached_partition_is_kept(restore_partitions, sql):
     assert partition_states(sql)[old] == "detached"
 
 
+@pytest.mark.django_db
+def test_expired_partition_of_another_schema_is_not_listed(sql):
+    sql("CREATE SCHEMA test_tenant CREATE TABLE delivery_log_2001_01 ()")
+    sql("COMMENT ON TABLE test_tenant.delivery_log_2001_01 IS 'expired: to be dropped'")
+
+    assert sql("SELECT * FROM queues_expired_log_partitions(90)") == []
+
+
 def test_drop_waiting_for_a_reader_does_not_block_writers(restore_partitions, sql, monkeypatch):
     monkeypatch.setattr(partitions, "LOCK_TIMEOUT_SECONDS", 0.5)
     old = create_past_partition(sql, 12)

@@ -113,6 +113,7 @@ CREATE FUNCTION deadletters_build_retry_groups(
     p_build text, p_source text, p_max_age_days integer, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
+           -- Only a build retry has a generation. Naming the kind lets the planner use a partial index.
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'build_retry'
                           AND r.generation_source = p_source

@@ -130,6 +130,7 @@ BEGIN
          WHERE i.run_id = p_run AND i.state = 'sent' AND i.dead_letter_id = ANY (v_letters)
            FOR UPDATE SKIP LOCKED);
     PERFORM deadletters_skip_successors(v_letters, p_now);
+    -- A late failure may have opened a letter again. The event time_out would ignore it, so the status only saves work.
     PERFORM deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = {{RecoveryStatus.RECOVERING}}

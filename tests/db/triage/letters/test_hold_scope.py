@@ -91,3 +91,12 @@ def test_purged_sample_is_replaced_by_a_letter_with_the_same_error_although_othe
 
     samples = dict(FailureGroup.objects.values_list("pk", "sample_letter_id"))
     assert samples == {group.pk: replacement.pk, other_group.pk: other_sample.pk}
+
+
+def test_group_that_never_had_a_sample_letter_keeps_its_title():
+    create_member("own")
+    group = create_group("own", title="ValueError", sample_line="ValueError: no such order")
+
+    fetch_value("SELECT deadletters_replace_samples(%s)", [[group.pk]])
+
+    assert FailureGroup.objects.get(pk=group.pk).title == "ValueError"
