@@ -18,8 +18,9 @@ from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, get_cursor
 from tests.support.read_models import get_status, give_up
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("unrelated_rows")]
 
 
 class Ledger:
@@ -248,7 +249,7 @@ def test_dead_lettered_event_is_reported_and_left_for_recovery(ledger, capsys, a
     warnings = capsys.readouterr().err
     assert str(stream_uuid("a")) in warnings
     assert ("blocked" in warnings) == (after_death == "hold")
-    recover(DeadLetter.objects.get().pk, "ann")
+    recover(own(DeadLetter).get().pk, "ann")
     drain(PERSPECTIVES)
     assert ledger.versions() == [1, 2, 3]
 

@@ -17,8 +17,9 @@ from tests.support.projecting import (
     delete_subscriptions,
     remove_handlers,
 )
+from tests.support.unrelated import own
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
 
 @pytest.fixture(autouse=True)
@@ -33,15 +34,15 @@ def test_retired_perspective_catches_up_when_it_returns(project, handlers, other
     append_events("a", 3)
     drain(PERSPECTIVES)
     if is_recovering:
-        assert recover(dead_letter_id=DeadLetter.objects.get().pk, user=other_operator).is_sent
+        assert recover(dead_letter_id=own(DeadLetter).get().pk, user=other_operator).is_sent
     remove_handlers(handlers)
 
     assert retire_subscription(key="totals", user=other_operator) == 1
 
     assert Perspective.objects.get().stage == Stage.RETIRED
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PERMANENTLY_FAILED
-    assert not PerspectiveEvent.objects.exists()
-    assert not Stream.objects.exclude(held_by=None).exists()
+    assert own(DeadLetter).get().recovery_status == RecoveryStatus.PERMANENTLY_FAILED
+    assert not own(PerspectiveEvent).exists()
+    assert not own(Stream).exclude(held_by=None).exists()
     assert OperatorAction.objects.filter(action="retire_subscription").count() == 1
     state = project(independent_streams=independent)
     drain(PERSPECTIVES)
@@ -61,7 +62,7 @@ def test_retiring_a_type_gives_up_only_its_letters(project, handlers, other_oper
     drain(PERSPECTIVES)
 
     assert applied_versions(state) == [2]
-    assert DeadLetter.objects.get(recovery_status=RecoveryStatus.PERMANENTLY_FAILED).message_type == "test.Refund"
+    assert own(DeadLetter).get(recovery_status=RecoveryStatus.PERMANENTLY_FAILED).message_type == "test.Refund"
 
 
 def test_retiring_a_hook_needs_the_permission(handlers, other_operator, django_user_model):
