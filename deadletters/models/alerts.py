@@ -8,6 +8,8 @@ from django.db import models
 from django.db.models.functions import Now
 from django.utils.translation import gettext_lazy as _
 
+from queues.masking.text import mask_text
+
 DEFAULT_OUTAGE_MINUTES = 60
 ALERT_MESSAGE_TYPE = "deadletters.Alert"
 """The type of the outbox messages that carry notifications. Alert rules ignore the outbox's letters of this type."""
@@ -84,7 +86,7 @@ class AlertRule(models.Model):
         required_db_vendor = "postgresql"
 
     def __str__(self) -> str:
-        return self.name
+        return mask_text(self.name)
 
     @property
     def outage_time(self) -> timedelta:

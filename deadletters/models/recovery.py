@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.models.run_reasons import ItemReason, PauseReason, StopReason, format_item_reason, format_reason
 from queues.core.outcomes import Cause, FailureReason
+from queues.masking.text import mask_text
 from queues.models.fields import timestamps_in_range
 
 DEFAULT_LIMIT = 10
@@ -100,7 +101,7 @@ class RecoveryPolicy(models.Model):
         ]
 
     def __str__(self) -> str:
-        return self.name
+        return mask_text(self.name)
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:policy_list", fragment=f"policy-{self.pk}")

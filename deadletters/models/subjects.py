@@ -17,7 +17,7 @@ from jmespath.exceptions import ArityError, JMESPathError, UnknownFunctionError
 from deadletters.models.letters import DeadLetter, RecoveryStatus
 from deadletters.models.search import PENDING
 from queues.core.sources import SHORT_NAMES
-from queues.masking.text import MASK, mask_subject
+from queues.masking.text import MASK, mask_subject, mask_text
 
 RULE_POSITION = 1_000_000
 """The subjects that a `SubjectRule` has found come after this `position`, and those of a failure before it."""
@@ -165,7 +165,7 @@ class SubjectRule(models.Model):
         ]
 
     def __str__(self) -> str:
-        return f"{self.expression} as {self.subject_type}"
+        return f"{mask_text(self.expression)} as {mask_text(self.subject_type)}"
 
     @property
     def sources(self) -> list[str] | None:

@@ -4,6 +4,7 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
+from queues.masking.text import mask_text
 from queues.models.fields import timestamps_in_range
 from queues.models.messages import Source
 
@@ -75,7 +76,7 @@ class SourcePause(models.Model):
         ]
 
     def __str__(self) -> str:
-        return f"pause of {self.get_source_display()} {self.value}".strip()
+        return f"pause of {self.get_source_display()} {mask_text(self.value)}".strip()
 
 
 class CircuitState(models.TextChoices):

@@ -62,14 +62,20 @@ def test_pages_render_masked_and_escaped(clients, rows, role):
         (DeadLetter, "operator_notes"),
         (FailureGroup, "runbook"),
         (SourcePause, "reason"),
+        (SourcePause, "value"),
+        (RecoveryPolicy, "name"),
+        (AlertRule, "name"),
+        (SubjectRule, "expression"),
         (LegalHold, "reason"),
     ],
 )
 def test_secret_in_a_field_is_masked_for_a_viewer(signed_in, rows, model, field):
     client = signed_in(create_user("vic", "Viewers", is_staff=True))
+    SourcePause.objects.update(kind="type", value="shop.PlaceOrder")
     model.objects.filter(pk=rows[model]).update(**{field: build_url("")})
 
-    for url in (admin_url(model, "changelist"), admin_url(model, "change", rows[model])):
+    row_urls = [admin_url(model, page, rows[model]) for page in ("change", "history")]
+    for url in (admin_url(model, "changelist"), *row_urls):
         response = client.get(url)
         assert response.status_code == 200
         assert find_leak(response.text) is None, url
