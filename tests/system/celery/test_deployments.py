@@ -162,7 +162,7 @@ def test_oldest_supported_client_reports_and_recovers_and_can_be_upgraded(deploy
     with ZipFile(archive) as files:
         files.extractall(old)
     # The old client does not know `logged_errors`.
-    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}"}, logged_errors=None)
+    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}", "OLDEST_CLIENT": "1"}, logged_errors=None)
     fail(deployment, ["original", "inserted", "renamed"])
     deployment.fix()
     recover(deployment, user, ["original"])
