@@ -16,7 +16,7 @@
 #   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
 #   test-kafka       Run the tests that need Java: a real Kafka broker, Spring, Kafka Connect and Kafka Streams.
 #   test-machines    Silence the database, a web server, a worker and the broker in turn, or one with ONLY=name.
-#   test-mutations   Drop random conditions from the SQL, and list those that the tests do not need. Try ARGS=--help.
+#   test-mutations   Drop random conditions from the SQL, and list those whose removal no test notices.
 #   screenshots      Regenerate the pictures in docs/images from the demo. It needs Chromium.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.

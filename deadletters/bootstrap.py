@@ -27,7 +27,7 @@ def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
     """
     from django.contrib.auth.models import Group
 
-    reject_old_database(using)  # This receiver runs before that of `queues` if INSTALLED_APPS has that order.
+    reject_old_database(using)  # This receiver runs before that of `queues` if INSTALLED_APPS lists this app first.
     if using != router.db_for_write(Group) or not has_table("auth.Group"):
         return
     with transaction.atomic(using):

@@ -27,7 +27,7 @@ CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
 MAX_INCIDENT_QUIET_SECONDS = 24 * 3600
 REMOVED_SETTINGS = {
-    "episode_quiet_seconds": "rename it to INCIDENT_QUIET_SECONDS",
+    "episode_quiet_seconds": "its new name is INCIDENT_QUIET_SECONDS",
     "wait_seconds": "a recovery policy now waits for an outage",
 }
 

@@ -189,7 +189,7 @@ class GuardedOperations(SeparateDatabaseAndState):
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
         # If Django's editor has deferred statements, such as the indexes of a new table, Django records the migration
-        # only after the commit. An interruption could then leave tables that `migrate` neither knows nor can create.
+        # only after the commit. An interruption could then leave tables without a migration record.
         # A nested editor runs those statements as it exits, so the record is written in the migration's transaction.
         connection = schema_editor.connection
         with self._run_guarded(connection, from_state), connection.schema_editor() as nested_editor:

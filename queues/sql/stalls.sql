@@ -8,7 +8,7 @@ RETURNS TABLE (message_id uuid, is_running boolean) LANGUAGE plpgsql STABLE{{pla
 BEGIN
     RETURN QUERY
     SELECT ends.id, (ends.lease_expiry > p_now) IS TRUE FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
-           -- The first condition is a constant. It saves the scan of a table in which every message has a stream.
+           -- The placeholder has_unordered is a constant. It saves the scan of a table in which every message has a stream.
            WITH unordered AS NOT MATERIALIZED (
                SELECT w.{{id}} AS id, w.lease_expiry, {{lane}} AS lane, w.scheduled_for, w.position FROM {{work}} w
                 WHERE {{has_unordered}} AND w.stream_id IS NULL AND w.processed_at IS NULL
@@ -62,7 +62,7 @@ CREATE FUNCTION queues_inspect_lanes_{{work}}(
 DECLARE
     v_lanes text[] := ARRAY(SELECT queues_list_lanes_{{work}}(p_queue, '', p_limit) EXCEPT SELECT unnest(p_skipped));
 BEGIN
-    -- This only saves time. The query below would find nothing either, even if other queues have new streams.
+    -- These conditions only save time. Without those on the queue, a new stream of any queue would run the query below.
     IF v_lanes = '{}' AND NOT EXISTS (SELECT FROM wh_arrivals a WHERE a.queue = p_queue) AND NOT EXISTS (
         SELECT FROM wh_streams s WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= p_now AND s.version > 0
     ) THEN

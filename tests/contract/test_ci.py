@@ -42,7 +42,7 @@ SAMPLE_TESTS = """
 from itertools import product
 from pytest import mark, param
 
-CHOICES = product([[], [mark.slow]], [[], [mark.essential]], [[], [mark.cheap]])
+CHOICES = product([[], [mark.slow]], [[], [mark.essential]], [[], [mark.query_budget]])
 
 @mark.parametrize("n", [param(n, marks=sum(marks, [])) for n, marks in enumerate(CHOICES)])
 class TestSample:
@@ -228,7 +228,7 @@ def test_each_test_is_in_one_step_and_only_the_kafka_step_needs_java(run_gate, t
         return sorted(re.findall(r"::TestSample::(.*)", output))
 
     slow_tests = collect("slow")
-    selected = collect("quick") + collect("cheap") + collect("essential") + slow_tests
+    selected = collect("quick") + collect("query_budget") + collect("essential") + slow_tests
 
     assert sorted(selected) == [f"test_python[{n}]" for n in range(8)]
     assert collect("celery") == slow_tests  # These two steps differ only in their directories.

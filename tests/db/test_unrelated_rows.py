@@ -5,7 +5,7 @@ import pytest
 from deadletters.models import DeadLetter
 from queues.db import execute
 from tests.support.factories import create_letter
-from tests.support.unrelated import add_unrelated_rows, is_own, own, protect_existing_rows
+from tests.support.unrelated import add_unrelated_rows, own, own_sql, protect_existing_rows
 
 pytestmark = pytest.mark.django_db
 
@@ -32,7 +32,7 @@ def test_own_rows_may_change(unrelated_rows):
     create_letter()
 
     assert own(DeadLetter).update(owner="ann") == 1
-    assert execute(f"UPDATE wh_dead_letters SET owner = 'lea' WHERE {is_own('wh_dead_letters')}") == 1
+    assert execute(f"UPDATE wh_dead_letters SET owner = 'lea' WHERE {own_sql('wh_dead_letters')}") == 1
 
 
 def test_existing_rows_can_be_protected_too():

@@ -2,5 +2,5 @@
 
 Running every test for every condition would take a day. So the tests first run once with a *probe* beside each of the
 drawn conditions, which records the tests in which the condition rejects a row. Only those tests can notice that it is
-missing, together with the tests of query plans, which the probes themselves cause to fail.
+missing. A probe also keeps its condition from using an index, so any test that fails with the probes is run too.
 """

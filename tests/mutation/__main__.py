@@ -29,6 +29,8 @@ def parse_path(text: str) -> Path:
     path = Path(text).resolve()
     if not (path.exists() and path.is_relative_to(Path.cwd())):
         raise argparse.ArgumentTypeError(f"{text} is not a file or directory of this project.")
+    if path.is_relative_to(Path("tests").resolve()) or not (path.is_dir() or path.suffix == ".sql"):
+        raise argparse.ArgumentTypeError(f"{text} is not the product's SQL. To name several tests, use --tests 'a b'.")
     return path.relative_to(Path.cwd())
 
 
@@ -37,7 +39,7 @@ def main() -> None:
     parser.add_argument("paths", nargs="*", type=parse_path, default=DEFAULT_PATHS, help="SQL files or directories")
     parser.add_argument("--draws", type=int, default=20, help="the number of conditions (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="repeats an earlier draw")
-    parser.add_argument("--tests", default=DEFAULT_TESTS, help="pytest's arguments (default: %(default)s)")
+    parser.add_argument("--tests", default=DEFAULT_TESTS, help="pytest's arguments, in quotes (default: %(default)s)")
     options = parser.parse_args()
     conditions = draw_conditions(options.paths, max(options.draws, 0), options.seed)
     if not conditions:
@@ -53,7 +55,8 @@ def main() -> None:
                 failed_tests.append(failed_test)
                 print(f"caught    {condition}\n          by {failed_test}", flush=True)
             else:
-                print(f"SURVIVED  {condition}\n          {len(tests)} related tests pass without it", flush=True)
+                reason = f"all {len(tests)} related tests pass" if tests else "no test has a row that it rejects"
+                print(f"SURVIVED  {condition}\n          {reason}", flush=True)
         project.require_passing(sorted(set(failed_tests)))
     print(f"The tests caught {len(failed_tests)} of {len(conditions)} dropped conditions.")
 

@@ -4,10 +4,10 @@ A statement that has lost one of its conditions still does the right thing to th
 rows show the fault. The `unrelated_rows` fixture inserts such rows, in many states, and checks them after the test.
 None of them is due, so drainers and periodic jobs have no reason to touch them.
 
-The product sees these rows like any others. A test leaves them out of its queries with `own()` or `is_own()`:
+The product sees these rows like any others. A test leaves them out of its queries with `own()` or `own_sql()`:
 
     assert own(DeadLetter).count() == 1
-    sql(f"DELETE FROM wh_inbox WHERE {is_own('wh_inbox')}")
+    sql(f"DELETE FROM wh_inbox WHERE {own_sql('wh_inbox')}")
 """
 
 from collections.abc import Iterator
@@ -92,13 +92,13 @@ class RowVersion(NamedTuple):
 
 
 def own(model: type[Model]) -> QuerySet:
-    """Return the rows of a model that are not unrelated ones. This also works without the fixture."""
+    """Return a model's rows, leaving out the unrelated ones. This also works without the fixture."""
     if model is FailureGroup:  # A roll-up creates the group of the unrelated letters.
         return FailureGroup.objects.exclude(sample_letter_id__range=_IDS)
     return model.objects.exclude(_IS_UNRELATED.get(model, Q()))
 
 
-def is_own(table: str) -> str:
+def own_sql(table: str) -> str:
     """Return the SQL condition that matches the same rows as `own()`, in a statement about one table."""
     locations = ",".join(f'"{row.location}"' for row in _read_rows() if row.table == table)
     return f"ctid <> ALL ('{{{locations}}}'::tid[])"

@@ -47,7 +47,7 @@ def test_build_has_been_deployed(changes):
 
 @pytest.mark.parametrize("source", ["billing", "shipping"])
 @pytest.mark.parametrize("has", ["remote source", "worker", "build"])
-def test_source_follows_the_project_unless_it_has_something_of_its_own(source, has):
+def test_source_uses_the_builds_of_the_project_unless_it_is_remote_or_has_workers_or_builds(source, has):
     add_build("v1", source="")
     if has == "remote source":
         RemoteSource.objects.create(name=source)

@@ -1,6 +1,6 @@
 """The SQL functions of each queue agree on the state of a message, and touch none of its neighbours.
 
-The neighbours resemble the message as closely as they can. They are in the next lanes, have been processed, or have
+The neighbours resemble the message as closely as they can. They are in adjacent lanes, have been processed, or have
 its stream id and its lane in another queue.
 """
 
@@ -216,9 +216,9 @@ def test_new_stream_is_inspected_although_other_queues_have_more_than_the_limit(
 )
 def test_only_the_open_circuit_of_its_destination_holds_a_message_back(source, circuit, is_due):
     queue = Queue(source)
-    is_open = {"state": CircuitState.OPEN, "opened_at": PAST}
-    awaiting_trial = Destination.objects.create(name="awaits a trial", retry_at=PAST, **is_open)
-    Destination.objects.create(**{"name": LANE, "retry_at": FUTURE, **is_open, **circuit})
+    open_circuit = {"state": CircuitState.OPEN, "opened_at": PAST}
+    awaiting_trial = Destination.objects.create(name="awaits a trial", retry_at=PAST, **open_circuit)
+    Destination.objects.create(**{"name": LANE, "retry_at": FUTURE, **open_circuit, **circuit})
     add_message(queue, STREAM_ID)
 
     assert bool(call(queue, "waiting_lanes", queue.name, timedelta(0))) is is_due
@@ -230,8 +230,8 @@ def test_only_the_open_circuit_of_its_destination_holds_a_message_back(source, c
 def among_neighbours(queue, stream_id):
     """Protect the usual neighbours, and others in the test's own lane. One of them has the test's lease token."""
     add_neighbours(queue)
-    add_message(queue, stream_id and UUID(int=1), lease=LEASED, started_at=PAST)
-    add_message(queue, stream_id and UUID(int=2), scheduled_for=FUTURE)
+    add_message(queue, UUID(int=1) if stream_id else None, lease=LEASED, started_at=PAST)
+    add_message(queue, UUID(int=2) if stream_id else None, scheduled_for=FUTURE)
     add_message(queue, UUID(int=3), held_by=uuid4())
     with protect_existing_rows():
         yield

@@ -28,7 +28,7 @@ from tests.support.runs import (
     start_run,
 )
 from tests.support.triage import while_claimed
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("unrelated_rows")]
 
@@ -43,8 +43,8 @@ def test_outcome_is_recorded_for_a_deleted_letter(shop, operator, sql, outcome):
     shop.fix(*([0] if outcome == "failed_again" else []))
     run_id = start_and_dispatch(operator)
     letter_id = get_item().dead_letter_id
-    sql(f"DELETE FROM deadletters_occurrences WHERE {is_own('deadletters_occurrences')}")
-    sql(f"DELETE FROM wh_dead_letters WHERE {is_own('wh_dead_letters')}")
+    sql(f"DELETE FROM deadletters_occurrences WHERE {own_sql('deadletters_occurrences')}")
+    sql(f"DELETE FROM wh_dead_letters WHERE {own_sql('wh_dead_letters')}")
 
     drain_inbox()
 
@@ -174,16 +174,16 @@ def test_delayed_item_does_not_time_out(handlers, operator, sql):
     assert timeouts.sweep() == 0
     sql(
         "UPDATE deadletters_recovery_items SET sent_at = sent_at - interval '2 hours'"
-        f" WHERE {is_own('deadletters_recovery_items')}"
+        f" WHERE {own_sql('deadletters_recovery_items')}"
     )
     sql(
         "UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '2 hours'"
-        f" WHERE {is_own('wh_dead_letters')}"
+        f" WHERE {own_sql('wh_dead_letters')}"
     )
     assert timeouts.sweep() == 0
     assert item_counts(run_id) == {"sent": 1}
 
-    sql(f"UPDATE wh_inbox SET scheduled_for = now() WHERE {is_own('wh_inbox')}")
+    sql(f"UPDATE wh_inbox SET scheduled_for = now() WHERE {own_sql('wh_inbox')}")
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1}
     assert get_item().delayed_until is None

@@ -188,7 +188,7 @@ def explain(sql):
 
 
 @pytest.mark.slow
-@pytest.mark.cheap
+@pytest.mark.query_budget
 def test_group_runs_use_the_fingerprint_index():
     group = FailureGroup.objects.create(group_id=uuid4(), title="Torn")
     GroupFingerprint.objects.create(fingerprint="0" * 16, version=2, group=group)

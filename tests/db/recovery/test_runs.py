@@ -35,7 +35,7 @@ from tests.support.runs import (
     start_run,
 )
 from tests.support.triage import while_claimed
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("unrelated_rows")]
 
@@ -255,7 +255,7 @@ def test_late_outcome_replaces_a_timeout(shop, operator, sql):
     run_id = start_and_dispatch(operator, Plan(canary=0, deadline_seconds=1))
     sql(
         "UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'"
-        f" WHERE {is_own('deadletters_recovery_items')}"
+        f" WHERE {own_sql('deadletters_recovery_items')}"
     )
 
     assert timeouts.sweep() == 2
@@ -274,7 +274,7 @@ def test_timeout_skips_the_rest_of_the_stream(shop, operator, sql):
     run_id = start_and_dispatch(operator, Plan(canary=0, in_flight=1))
     sql(
         "UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'"
-        f" AND {is_own('deadletters_recovery_items')}"
+        f" AND {own_sql('deadletters_recovery_items')}"
     )
 
     assert timeouts.sweep() == 1
@@ -288,11 +288,11 @@ def test_timeout_skips_the_rest_of_the_stream(shop, operator, sql):
 def test_letter_with_a_lost_message_is_held(shop, operator, sql):
     dead_letter_messages(1)
     run_id = start_and_dispatch(operator)
-    sql(f"DELETE FROM wh_inbox WHERE {is_own('wh_inbox')}")
+    sql(f"DELETE FROM wh_inbox WHERE {own_sql('wh_inbox')}")
     assert timeouts.sweep() == 0
     sql(
         "UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '6 minutes'"
-        f" WHERE {is_own('wh_dead_letters')}"
+        f" WHERE {own_sql('wh_dead_letters')}"
     )
 
     assert timeouts.sweep() == 1

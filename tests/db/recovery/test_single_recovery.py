@@ -12,7 +12,7 @@ from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
 from tests.support.triage import set_disposition, while_claimed
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = pytest.mark.usefixtures("unrelated_rows")
 
@@ -115,7 +115,7 @@ def test_queued_message_with_the_same_id_is_a_conflict(flaky, sql):
 
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.PENDING
-    assert sql(f"SELECT message_type FROM wh_inbox WHERE {is_own('wh_inbox')}") == [{"message_type": "other"}]
+    assert sql(f"SELECT message_type FROM wh_inbox WHERE {own_sql('wh_inbox')}") == [{"message_type": "other"}]
 
 
 @pytest.mark.django_db
@@ -246,8 +246,8 @@ def test_letter_stores_the_classified_reason(handlers, error, reason):
 )
 def test_due_letters_query(change, is_due, sql):
     create_letter()
-    sql(f"UPDATE wh_dead_letters SET next_recovery_at = now() - interval '1 second' WHERE {is_own('wh_dead_letters')}")
+    sql(f"UPDATE wh_dead_letters SET next_recovery_at = now() - interval '1 second' WHERE {own_sql('wh_dead_letters')}")
     if change:
-        sql(f"UPDATE wh_dead_letters SET {change} WHERE {is_own('wh_dead_letters')}")
+        sql(f"UPDATE wh_dead_letters SET {change} WHERE {own_sql('wh_dead_letters')}")
 
     assert bool(sql("SELECT deadletters_due_letters(10)")) == is_due

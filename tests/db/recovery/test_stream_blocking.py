@@ -13,7 +13,7 @@ from queues.store import claims
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
 from tests.support.triage import set_disposition, while_claimed
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -54,7 +54,7 @@ def test_new_message_does_not_wake_blocked_stream(steps, sql):
     send_steps(2)
     claims.admit_streams(Queue.named(INBOX))
 
-    assert sql(f"SELECT due_at = queues_never() AS waits FROM wh_streams WHERE {is_own('wh_streams')}") == [
+    assert sql(f"SELECT due_at = queues_never() AS waits FROM wh_streams WHERE {own_sql('wh_streams')}") == [
         {"waits": True}
     ]
 
@@ -135,7 +135,7 @@ def test_repeated_failure_does_not_undo_a_manual_unblock(steps, sql):
     handled, _ = steps
     send_steps(1, 2)
     drain()
-    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {own_sql('wh_streams')}")
     drain()
     recover(own(DeadLetter).get().dead_letter_id, "ann")
     drain()
@@ -151,7 +151,7 @@ def test_unblock_reports_whether_the_stream_was_blocked(steps, sql):
     send_steps(1, 2)
     drain()
 
-    assert sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}") == [
+    assert sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {own_sql('wh_streams')}") == [
         {"queues_unblock_stream": True}
     ]
     drain()

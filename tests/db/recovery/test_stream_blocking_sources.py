@@ -11,7 +11,7 @@ from queues.store import claims
 from tests.support.rows import move_with_sql
 from tests.support.sources import PERSPECTIVE, create_driver
 from tests.support.triage import set_disposition
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -102,7 +102,7 @@ def test_giving_up_unblocks_the_stream(work, letter):
 
 
 def test_manual_unblock_leaves_the_letter_open(work, letter, sql):
-    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {own_sql('wh_streams')}")
     work.drain()
 
     assert work.payloads[-2:] == [1, 2]
@@ -120,7 +120,7 @@ def test_sql_move_blocks_only_perspective_streams_by_default(work):
 
 
 def test_new_letter_blocks_an_unblocked_stream(work, letter, sql):
-    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {own_sql('wh_streams')}")
 
     def fail_on_next(call):
         if call.payload == 1:

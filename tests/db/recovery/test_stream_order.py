@@ -16,7 +16,7 @@ from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts, reason_counts, start_run
 from tests.support.sources import DESTINATION, QUEUES, create_driver
 from tests.support.triage import set_disposition
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -96,7 +96,7 @@ def test_resolving_one_letter_keeps_the_other_block(source, sql, action, index):
 def test_unblocking_a_stream_removes_all_its_blocks(source, sql):
     create_stream(source, length=3, moved=[2])
 
-    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {is_own('wh_streams')}")
+    sql(f"SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams WHERE {own_sql('wh_streams')}")
     source.drain()
 
     assert source.payloads == [3]

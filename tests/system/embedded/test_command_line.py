@@ -28,7 +28,6 @@ from tests.support.launcher import TIMEOUT_SECONDS, Starter, server_pids, wait_u
 
 SLOW_HANDLER = """
 import time
-from importlib import import_module
 from pathlib import Path
 from queues import handles
 

@@ -208,18 +208,18 @@ def test_deleted_journal_is_replaced(old, new, tmp_path):
     assert len(new.read_records()) == 1
 
 
-@pytest.mark.parametrize("is_own", [True, False])
-def test_lost_task_in_another_spool_is_adopted_like_any_record(tmp_path, is_own):
+@pytest.mark.parametrize("own_sql", [True, False])
+def test_lost_task_in_another_spool_is_adopted_like_any_record(tmp_path, own_sql):
     old = Worker(tmp_path / "old", "old")
     old.start()
     old.die()
     new = Worker(tmp_path / "new")
-    new.capture.find_spools = lambda: [(tmp_path / "old", is_own)]
+    new.capture.find_spools = lambda: [(tmp_path / "old", own_sql)]
 
     new.collect_others()
     new.capture.adopt_records()
 
-    assert (len(new.read_records()), len(new.capture.uncertain_spools)) == (is_own, not is_own)
+    assert (len(new.read_records()), len(new.capture.uncertain_spools)) == (own_sql, not own_sql)
 
 
 def test_long_tasks_are_reported_once_and_young_ones_at_a_shutdown(old):

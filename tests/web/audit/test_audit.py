@@ -220,7 +220,7 @@ def test_query_count_does_not_grow_with_entries(page):
 
 
 @pytest.mark.slow
-@pytest.mark.cheap
+@pytest.mark.query_budget
 def test_filters_use_indexes(viewer):
     OperatorAction.objects.bulk_create(
         OperatorAction(actor=f"p{n % 9}", action=f"a{n % 7}", dead_letter_id=uuid4(), at=NOON + timedelta(seconds=n))

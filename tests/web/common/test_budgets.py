@@ -15,7 +15,7 @@ from tests.support.factories import create_user
 from tests.support.seeding import seed_letters
 from tests.support.urls import get_url
 
-pytestmark = [pytest.mark.slow, pytest.mark.cheap, pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.query_budget, pytest.mark.django_db]
 
 MAX_QUERIES = 36
 MAX_BYTES = 60_000

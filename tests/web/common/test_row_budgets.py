@@ -25,7 +25,7 @@ from tests.support.seeding import loading, seed_letters
 from tests.support.urls import get_url
 from tests.web.common.test_budgets import PAGES
 
-pytestmark = [pytest.mark.slow, pytest.mark.cheap, pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.query_budget, pytest.mark.django_db]
 
 LIMITS = {
     "deadletters.recovery.policies.activity.MAX_LETTERS": 100,

@@ -201,7 +201,7 @@ def test_invalid_filter_is_rejected(page, query, headers):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("by", ["error", "type"])
-@pytest.mark.cheap
+@pytest.mark.query_budget
 def test_query_count_does_not_grow_with_rows(page, by):
     page.get(LIST)
     query_counts = []

@@ -18,7 +18,7 @@ from deadletters.triage.letters.queries import listing
 from deadletters.triage.letters.queries.rows import LIST_FIELDS
 from tests.support.factories import NOON
 
-pytestmark = [pytest.mark.slow, pytest.mark.cheap, pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.query_budget, pytest.mark.django_db]
 
 FILL = """
 INSERT INTO wh_dead_letters (dead_letter_id, source_table, source_id, message_type, envelope, failure_reason,

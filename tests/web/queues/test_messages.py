@@ -128,7 +128,7 @@ def test_partial_scan_is_reported(page, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.cheap
+@pytest.mark.query_budget
 def test_query_counts_do_not_grow_with_rows(page):
     def capture():
         urls = ("/queues/inbox/", "/queues/", "/queues/streams/", "/queues/workers/")

@@ -161,14 +161,14 @@ def test_command_names_each_letter_with_a_note():
     assert "(order 1)" in output.getvalue()
 
 
-@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize("own_sql", [False, True])
 @pytest.mark.parametrize("view", ["letter_recover", "run_start"])
-def test_note_that_is_newer_than_the_page_is_a_conflict_once(page, operator, view, is_own):
+def test_note_that_is_newer_than_the_page_is_a_conflict_once(page, operator, view, own_sql):
     letter = create_customer_letter()
     target = letter if view == "letter_recover" else create_run([letter])
     url = get_url(view, target.pk)
     data = get_form_data(page.get(target.get_absolute_url()), f"form[action='{url}']")
-    Note.objects.create(group=get_letter_group(letter), text="Wait.", author=operator.username if is_own else "ann")
+    Note.objects.create(group=get_letter_group(letter), text="Wait.", author=operator.username if own_sql else "ann")
 
     response = page.post(url, data)
 

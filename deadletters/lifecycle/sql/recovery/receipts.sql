@@ -306,7 +306,7 @@ BEGIN
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     IF FOUND THEN
         -- Whoever has started another recovery did not know that this one has done its work.
-        -- confirmed_at selects the tokens with a first receipt. It has no index, so their ids avoid a scan of all tokens.
+        -- confirmed_at selects the tokens with a first receipt. The condition on t.id only lets the query use the primary key.
         PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
             SELECT t.dead_letter_id FROM deadletters_recovery_tokens t
              WHERE t.id = ANY (v_confirmed_tokens) AND t.confirmed_at = p_now AND NOT deadletters_predates_reopening(

@@ -21,7 +21,7 @@ from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import MemoryConnector
 from tests.support.rows import insert_row, move_with_sql
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -115,7 +115,7 @@ def test_policy_without_recoveries_holds_the_letter(fail, sql):
     letter = create_letter_by(fail)
 
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.HELD, None)
-    assert bool(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {is_own('queues_stream_blocks')}")) is (
+    assert bool(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {own_sql('queues_stream_blocks')}")) is (
         fail is fail_in_perspective
     )
 
@@ -145,7 +145,7 @@ def test_new_letter_of_a_held_group_is_neither_exhausted_nor_sent(fail, recoveri
 
     assert get_statuses() == {RecoveryStatus.HELD}
     assert not own(RecoveryRun).exists()
-    assert len(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {is_own('queues_stream_blocks')}")) == (
+    assert len(sql(f"SELECT 1 FROM queues_stream_blocks WHERE {own_sql('queues_stream_blocks')}")) == (
         2 if fail is fail_in_perspective else 0
     )
 

@@ -14,7 +14,7 @@ from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
 from queues.drainer.delivery import MAX_REFUNDS
 from tests.support.sources import always_fail, attempt_counters
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -250,13 +250,13 @@ def test_journal_outlasts_an_outage_of_any_length(inbox, crash, sql):
 @pytest.mark.parametrize("is_start_recorded", [False, True])
 def test_suspect_that_is_killed_before_its_call_stays_as_it_was(inbox, crash, sql, is_start_recorded):
     inbox.put(max_attempts=1)
-    sql(f"UPDATE wh_inbox SET attempts = 1, suspect = true WHERE {is_own('wh_inbox')}")
+    sql(f"UPDATE wh_inbox SET attempts = 1, suspect = true WHERE {own_sql('wh_inbox')}")
     for _ in range(MAX_REFUNDS + 2):
         crash(inbox, State.STARTING)
         if is_start_recorded:
             sql(
                 "SELECT queues_start_wh_inbox('wh_inbox', lease_token, message_id) FROM wh_inbox"
-                f" WHERE {is_own('wh_inbox')}"
+                f" WHERE {own_sql('wh_inbox')}"
             )
         recover_crashed_drains()
 

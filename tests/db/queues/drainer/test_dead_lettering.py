@@ -14,7 +14,7 @@ from queues.models import InboxMessage, ServiceInstance
 from queues.store.bodies import load_bodies
 from tests.support.claims import report_worker
 from tests.support.sources import always_fail
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -66,7 +66,7 @@ def test_unreadable_payloads_that_fill_a_claim_are_dead_lettered_without_an_atte
     for _ in range(3):
         work.put(stream=stream)
     table = "wh_event_store" if work.source == PERSPECTIVES else work.source
-    sql(f"UPDATE {table} SET envelope_raw = %s WHERE {is_own(table)}", b"\xff")
+    sql(f"UPDATE {table} SET envelope_raw = %s WHERE {own_sql(table)}", b"\xff")
     work.put("readable", stream=stream)
     work.drain()
 

@@ -16,7 +16,7 @@ from queues.store import claims
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, create_driver
 from tests.support.threads import TIMEOUT
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -212,7 +212,7 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
         for table in (work.source, "wh_streams"):
             sql(
                 f"UPDATE {table} SET lease_expiry = now() WHERE ctid IN"
-                f" (SELECT ctid FROM {table} WHERE lease_token IS NOT NULL AND {is_own(table)}"
+                f" (SELECT ctid FROM {table} WHERE lease_token IS NOT NULL AND {own_sql(table)}"
                 " AND random() < 0.1 FOR UPDATE SKIP LOCKED)"
             )
         if len(effects()) >= len(payloads):

@@ -11,7 +11,7 @@ from queues.perspectives import subscribe
 from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, applied_versions, committed_versions, get_cursor
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 def test_event_queued_ahead_of_an_earlier_version_is_dead_lettered(project, sql, independent):
     state = project(independent_streams=independent, after_death="continue")
     append_events("a", 2)
-    sql(f"UPDATE wh_perspective_events SET position = -position WHERE {is_own('wh_perspective_events')}")
+    sql(f"UPDATE wh_perspective_events SET position = -position WHERE {own_sql('wh_perspective_events')}")
 
     drain(PERSPECTIVES)
 

@@ -33,7 +33,7 @@ def test_only_unprocessed_events_of_the_catch_up_are_moved(events):
     assert list(moved.values_list("perspective_name", "event_id")) == [("totals", events[1].pk)]
 
 
-def test_facts_about_an_event_are_those_of_one_perspective(events):
+def test_listing_events_ignores_the_letters_queue_and_cursors_of_other_perspectives(events):
     own(PerspectiveEvent).filter(perspective_name="totals", event_id=events[0].pk).delete()
     DeadEvent.objects.create(perspective_name="totals", event_id=events[0].pk)
     DeadEvent.objects.create(perspective_name="other", event_id=events[1].pk)

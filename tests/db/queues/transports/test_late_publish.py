@@ -19,7 +19,7 @@ from tests.support.editing import edit
 from tests.support.factories import create_user
 from tests.support.sources import DESTINATION, create_driver
 from tests.support.triage import set_disposition
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -38,18 +38,18 @@ def lose_lease(sql):
     def take_over(*, dies=True):
         sql(
             "UPDATE wh_streams SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL"
-            f" WHERE {is_own('wh_streams')}"
+            f" WHERE {own_sql('wh_streams')}"
         )
         sql(
             "UPDATE wh_outbox SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL"
-            f" WHERE {is_own('wh_outbox')}"
+            f" WHERE {own_sql('wh_outbox')}"
         )
         if dies:
             sql(
                 "SELECT deadletters_move_batch('wh_outbox', jsonb_build_array(jsonb_build_object("
                 " 'source_id', message_id, 'failure_reason', 1, 'cause', 'attempts_exhausted', 'blocks_stream', true)),"
                 f" NULL, 'build') FROM"
-                f" (SELECT * FROM wh_outbox WHERE {is_own('wh_outbox')} ORDER BY position LIMIT 1) head"
+                f" (SELECT * FROM wh_outbox WHERE {own_sql('wh_outbox')} ORDER BY position LIMIT 1) head"
             )
             return own(DeadLetter).get()
         return None

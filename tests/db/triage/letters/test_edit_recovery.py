@@ -16,7 +16,7 @@ from queues.upkeep import deduplication
 from tests.support.draining import drain
 from tests.support.editing import edit, restore, set_raw
 from tests.support.factories import create_letter
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -83,7 +83,7 @@ def test_restored_original_is_sent_under_the_original_id(received, lead, sql):
     restore(letter, 1, lead)
     recover(letter.pk, "ann")
 
-    row = sql(f"SELECT message_id, metadata FROM wh_inbox WHERE {is_own('wh_inbox')}")[0]
+    row = sql(f"SELECT message_id, metadata FROM wh_inbox WHERE {own_sql('wh_inbox')}")[0]
     assert row["message_id"] == original
     assert "original_id" not in json.loads(row["metadata"])
     letter.refresh_from_db()
@@ -133,7 +133,7 @@ def test_edited_outbox_message_is_published_under_its_new_id(lead, sql):
 
     row = sql(
         "SELECT message_id, destination, event_data::text AS body, metadata::text AS meta FROM wh_outbox"
-        f" WHERE {is_own('wh_outbox')}"
+        f" WHERE {own_sql('wh_outbox')}"
     )[0]
     assert (row["destination"], json.loads(row["body"])) == ("shop.eu", {"order": 43})
     assert row["message_id"] != letter.source_id

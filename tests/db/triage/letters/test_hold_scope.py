@@ -42,7 +42,7 @@ def purge(*letters):
 
 @pytest.mark.parametrize("is_lifted", [False, True])
 @pytest.mark.parametrize("target", ["letter", "group", "merged group", "subject"])
-def test_hold_keeps_only_its_own_letter(target, is_lifted):
+def test_purge_skips_only_the_letter_that_an_active_hold_covers(target, is_lifted):
     letter = create_member("held", subjects=[("order", "42")])
     group = create_group("held")
     others = [create_member("other", subjects=[("order", "43")]), create_member("held", 3, subjects=[("user", "42")])]

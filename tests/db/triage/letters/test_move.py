@@ -12,7 +12,7 @@ from queues import NewMessage, send, send_many
 from queues.models import InboxMessage
 from tests.support.locking import run_concurrently
 from tests.support.rows import INSTANCE_ID, move_with_sql
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 from tests.support.workers import database_url
 
 pytestmark = pytest.mark.usefixtures("unrelated_rows")
@@ -38,7 +38,7 @@ def test_seven_argument_call_moves_a_row_inserted_by_sql(sql):
     assert moved["id"] == letter.dead_letter_id == letter_id
     assert (letter.source_id, letter.attempts_when_dlq, letter.failure_reason) == (message_id, 11, 2)
     assert (letter.error_text, letter.generation, letter.recovery_status) == ("boom", "build-1", 0)
-    assert sql(f"SELECT count(*) AS n FROM wh_inbox WHERE {is_own('wh_inbox')}") == [{"n": 0}]
+    assert sql(f"SELECT count(*) AS n FROM wh_inbox WHERE {own_sql('wh_inbox')}") == [{"n": 0}]
 
 
 @pytest.mark.django_db
@@ -102,7 +102,7 @@ def run_with_short_timeout(action):
 def test_cancelled_move_keeps_the_row():
     message_id = send("test.Any", {}).message_id
     with psycopg.connect(database_url()) as other:
-        other.execute(f"SELECT 1 FROM wh_inbox WHERE {is_own('wh_inbox')} FOR UPDATE")
+        other.execute(f"SELECT 1 FROM wh_inbox WHERE {own_sql('wh_inbox')} FOR UPDATE")
         with pytest.raises(OperationalError, match="statement timeout"):
             run_with_short_timeout(lambda: move_with_sql(message_id))
         other.rollback()
@@ -137,14 +137,14 @@ def test_recovery_restores_every_column(sql):
         " error = 'last', failure_detail = '{\"detail\": {\"a\": 1}}', failure_reason = 8, source_commit_sequence = 77,"
         " source_service_id = gen_random_uuid(), chain_emitted_at = now(),"
         " envelope_raw = '\\x00ff', received_at = now() - interval '1 day'"
-        f" WHERE {is_own('wh_inbox')}"
+        f" WHERE {own_sql('wh_inbox')}"
     )
-    (before,) = sql(f"SELECT * FROM wh_inbox WHERE {is_own('wh_inbox')}")
+    (before,) = sql(f"SELECT * FROM wh_inbox WHERE {own_sql('wh_inbox')}")
     letter_id = move_with_sql(message_id)
 
     assert sql("SELECT recover_dead_letter(%s, 'me') AS code", letter_id) == [{"code": "sent"}]
 
-    (after,) = sql(f"SELECT * FROM wh_inbox WHERE {is_own('wh_inbox')}")
+    (after,) = sql(f"SELECT * FROM wh_inbox WHERE {own_sql('wh_inbox')}")
     reset = {
         "attempts": 0,
         "delays": 0,
@@ -168,4 +168,4 @@ def test_json_null_payload_survives_move_and_recovery(sql):
 
     sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
 
-    assert sql(f"SELECT event_data::text AS data FROM wh_inbox WHERE {is_own('wh_inbox')}") == [{"data": "null"}]
+    assert sql(f"SELECT event_data::text AS data FROM wh_inbox WHERE {own_sql('wh_inbox')}") == [{"data": "null"}]

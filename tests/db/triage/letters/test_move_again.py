@@ -18,7 +18,7 @@ from queues.core.dead_letters import FailedMessage
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.locking import wait_for_lock_waiter
 from tests.support.rows import INSTANCE_ID, get_only_row, insert_row, move_with_sql
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -192,7 +192,7 @@ def test_letter_keeps_the_subjects_of_all_its_failures(sql):
     assert [subject.id for subject in own(DeadLetterSubject)] == ["42"]
 
     recover(letter_id, "ann")
-    sql(f"UPDATE wh_inbox SET failure_detail = %s WHERE {is_own('wh_inbox')}", detail.replace("42", "43"))
+    sql(f"UPDATE wh_inbox SET failure_detail = %s WHERE {own_sql('wh_inbox')}", detail.replace("42", "43"))
     move_with_sql(own(DeadLetter).get().source_id)
     assert [subject.id for subject in own(DeadLetterSubject).order_by("position")] == ["42", "43"]
 
@@ -200,7 +200,7 @@ def test_letter_keeps_the_subjects_of_all_its_failures(sql):
 def test_new_failure_clears_the_previous_retry_time(sql):
     letter_id = move_with_sql(insert_row("wh_inbox"), cause="operator")
     recover(letter_id, "ann")
-    sql(f"UPDATE wh_dead_letters SET next_recovery_at = now() WHERE {is_own('wh_dead_letters')}")
+    sql(f"UPDATE wh_dead_letters SET next_recovery_at = now() WHERE {own_sql('wh_dead_letters')}")
 
     move_with_sql(own(DeadLetter).get().source_id, cause="operator")
 

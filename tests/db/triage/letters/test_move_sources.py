@@ -18,7 +18,7 @@ from tests.support.rows import (
     move_with_sql,
     store_event,
 )
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -36,7 +36,7 @@ def test_seven_argument_call_moves_a_row(source, sql):
     assert (letter.generation, letter.dead_lettered_by) == ("build-1", INSTANCE_ID)
     assert (letter.recovery_status, letter.recovery_attempts) == (0, 0)
     assert letter.next_recovery_at > letter.dead_lettered_at, "an automatic recovery is scheduled"
-    assert sql(f"SELECT count(*) AS n FROM {source} WHERE {is_own(source)}") == [{"n": 0}]
+    assert sql(f"SELECT count(*) AS n FROM {source} WHERE {own_sql(source)}") == [{"n": 0}]
 
 
 def test_source_specific_columns_are_preserved():
@@ -191,10 +191,10 @@ def test_caller_can_move_a_row_whose_stream_it_has_leased(sql):
     source_id = insert_row("wh_inbox")
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
-    sql(f"UPDATE wh_streams SET {lease} WHERE {is_own('wh_streams')}", uuid.uuid4())
+    sql(f"UPDATE wh_streams SET {lease} WHERE {own_sql('wh_streams')}", uuid.uuid4())
     assert move_with_sql(source_id) is None
 
-    sql(f"UPDATE wh_streams SET {lease} WHERE {is_own('wh_streams')}", INSTANCE_ID)
+    sql(f"UPDATE wh_streams SET {lease} WHERE {own_sql('wh_streams')}", INSTANCE_ID)
     assert move_with_sql(source_id) is not None
 
 
@@ -204,6 +204,6 @@ def test_out_of_range_timestamp_is_rejected(time, column, sql):
     move_with_sql(insert_row("wh_inbox"))
 
     with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():
-        sql(f"UPDATE wh_dead_letters SET {column} = %s WHERE {is_own('wh_dead_letters')}", time)
+        sql(f"UPDATE wh_dead_letters SET {column} = %s WHERE {own_sql('wh_dead_letters')}", time)
     with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():
         insert_row("wh_inbox", received_at=time)

@@ -34,7 +34,7 @@ from queues.models import Stream
 from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user
 from tests.support.locking import run_concurrently, run_in_lock_order
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -283,5 +283,5 @@ def test_audit_entry_contains_no_payload_or_error(lead):
     entry = OperatorAction.objects.get()
     assert "very private" not in json.dumps([entry.before, entry.after, entry.reason])
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT count(*) FROM deadletters_occurrences WHERE {is_own('deadletters_occurrences')}")
+        cursor.execute(f"SELECT count(*) FROM deadletters_occurrences WHERE {own_sql('deadletters_occurrences')}")
         assert cursor.fetchone() == (0,)

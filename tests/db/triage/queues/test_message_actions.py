@@ -20,7 +20,7 @@ from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently
 from tests.support.rows import PRIMARY_KEYS, SOURCES, insert_row
-from tests.support.unrelated import is_own, own
+from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
 
@@ -207,7 +207,7 @@ def test_manual_dead_letter_respects_hold_option(operator, handlers, sql):
     letter_id = services.dead_letter(source="wh_inbox", message_id=first, user=operator, reason="wrong")
     drain()
     assert calls == []
-    (blocked,) = sql(f"SELECT * FROM wh_streams WHERE held_by IS NOT NULL AND {is_own('wh_streams')}")
+    (blocked,) = sql(f"SELECT * FROM wh_streams WHERE held_by IS NOT NULL AND {own_sql('wh_streams')}")
     assert blocked["held_by"] == letter_id
     params = {"queue": blocked["queue"], "stream_id": blocked["stream_id"], "held_by": blocked["held_by"]}
     assert services.unblock_stream(**params, user=operator)
@@ -250,11 +250,13 @@ def test_stop_leaves_expired_lease_for_next_claim(operator, calls, sql, inbox_ro
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     table = "wh_streams" if stream else "wh_inbox"
     expired = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
-    sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired} WHERE {is_own(table)}")
-    sql(f"UPDATE wh_streams SET lane = 't.T' WHERE {is_own('wh_streams')}")  # A stream has a lane before it is claimed.
+    sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired} WHERE {own_sql(table)}")
+    sql(
+        f"UPDATE wh_streams SET lane = 't.T' WHERE {own_sql('wh_streams')}"
+    )  # A stream has a lane before it is claimed.
 
     assert services.stop(source="wh_inbox", message_id=message_id, user=operator) is StopResult.STOPPED
-    (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table} WHERE {is_own(table)}")
+    (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table} WHERE {own_sql(table)}")
     assert row["has_lease"]
     services.run_now(source="wh_inbox", message_id=message_id, user=operator)
     drain()
