@@ -89,6 +89,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         if form.is_bound and not form.errors:
             before = RecoveryPolicy.objects.filter(pk=form.instance.pk).first()
             policies.authorize_save(request.user, before, form.instance)
+        context["preview"] = form.preview  # The form caches it, before its instance is replaced by a masked copy.
         return super().render_change_form(request, context, *args, **kwargs)
 
     def delete_view(

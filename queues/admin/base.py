@@ -1,6 +1,7 @@
 """A read-only ModelAdmin for large tables, and display columns that mask secrets."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
@@ -94,11 +95,11 @@ class ReadOnlyAdmin(_Admin):
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         """Mask the text of form fields that this user can only read, which Django displays as it is stored.
 
-        This changes only the row in memory. The response renders it later, and nothing saves it afterwards.
+        The form gets a masked copy of the row. The response renders it later, and nothing saves it.
         """
         response = super().render_change_form(request, context, *args, **kwargs)
         admin_form = context["adminform"]
-        row = admin_form.form.instance
+        row = admin_form.form.instance = copy(admin_form.form.instance)
         for field in self.opts.concrete_fields:
             if field.name in admin_form.readonly_fields and _is_free_text(field):
                 text = getattr(row, field.name)

@@ -81,6 +81,14 @@ def test_secret_in_a_field_is_masked_for_a_viewer(signed_in, rows, model, field)
         assert find_leak(response.text) is None, url
 
 
+def test_preview_for_a_viewer_is_that_of_the_stored_policy(clients, rows):
+    RecoveryPolicy.objects.filter(pk=rows[RecoveryPolicy]).update(error_code=build_url(""))
+
+    response = clients["Viewers"].get(admin_url(RecoveryPolicy, "change", rows[RecoveryPolicy]))
+
+    assert response.context["adminform"].form.preview.policy.error_code == build_url("")
+
+
 def test_editable_field_is_not_masked_because_saving_would_store_the_mask(clients, rows):
     RecoveryPolicy.objects.filter(pk=rows[RecoveryPolicy]).update(error_code=build_url(""))
 
