@@ -46,11 +46,15 @@ def get_counters() -> Mapping[str, Counters]:
 
 
 def roll_up(limit: int = 1_000_000) -> int:
-    """Add pending deltas to the totals, in batches until `limit` is reached. Return the number processed."""
+    """Add pending deltas to the totals, until a batch is not full or `limit` is reached. Return the number processed.
+
+    While a backup or another old snapshot keeps PostgreSQL from removing deleted deltas, each batch has to skip them
+    all. New deltas arrive in that time, so a roll-up that waited for an empty batch might not end.
+    """
     total = 0
     while total < limit:
         count = fetch_value("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
-        if not count:
-            break
         total += count
+        if count < ROLL_UP_BATCH_SIZE:
+            break
     return total

@@ -56,9 +56,9 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
     for sql, params in statements:
         while total < limit:
             applied = fetch_value(sql, params)
-            if not applied:
-                break
             total += applied
+            if applied < DELTA_BATCH_SIZE:  # While letters keep arriving, a batch may never be empty.
+                break
     describe_new_groups()
     return total
 

@@ -418,3 +418,22 @@ def drain_repeatedly():
 def roll_up_repeatedly():
     for _ in range(20):
         rollup.roll_up()
+
+
+@pytest.mark.django_db
+def test_roll_up_finishes_a_backlog_but_does_not_chase_new_letters(monkeypatch):
+    monkeypatch.setattr(rollup, "DELTA_BATCH_SIZE", 5)
+    for _ in range(8):
+        create_letter()
+    backlog = list(GroupDelta.objects.values_list("pk", flat=True))
+
+    def fail_during_each_batch(execute, statement, *arguments):
+        result = execute(statement, *arguments)
+        if "deadletters_roll_up_groups" in statement:
+            create_letter()
+        return result
+
+    with connection.execute_wrapper(fail_during_each_batch):
+        assert rollup.roll_up(limit=100) < 100
+
+    assert not GroupDelta.objects.filter(pk__in=backlog).exists()
