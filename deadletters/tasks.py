@@ -1,6 +1,7 @@
 """Periodic work and Celery tasks. All state is in the database, so each is safe to repeat or interrupt."""
 
 import time
+from contextlib import suppress
 from functools import partial
 
 from celery import Task
@@ -41,6 +42,7 @@ from queues.models import ServiceInstance
 from queues.tasks import poll_and_wait, poll_or_merge, queues_task
 from queues.upkeep import periodic, polling
 from queues.workers import schedule, wakeups
+from queues.workers.connections import NoFreeConnection, connect_for_periodic_work
 
 INDEX_SECONDS = 3
 """Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
@@ -63,7 +65,9 @@ def list_work() -> list[periodic.Work]:
         *_list_imports(),
         Work(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
         Work(name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True),
-        Work(name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True),
+        Work(
+            name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True, is_urgent=True
+        ),
         Work(
             name=APPLY_CHANGES,
             function=apply_changes,
@@ -76,7 +80,7 @@ def list_work() -> list[periodic.Work]:
         Work(name="sweep recoveries", function=timeouts.sweep),
         *progress.WORK,
         Work(name="apply retention", function=apply_retention),
-        Work(name="check alerts", function=check_alerts, seconds=get_check_interval()),
+        Work(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
         Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
         Work(name="clean up letters", function=cleanup, seconds=300),
     ]
@@ -191,8 +195,10 @@ def cleanup() -> None:
 @queues_task(name=DISPATCHER.task)
 def dispatch_runs(task: Task) -> None:
     """Advance the active recovery runs. Requeues itself while work remains."""
-    if advance_runs():
-        wakeups.send(DISPATCHER)
+    # Without a free connection, the runs are left to the periodic work "dispatch runs", in any process.
+    with suppress(NoFreeConnection), connect_for_periodic_work(wait_seconds=periodic.CONNECTION_WAIT_SECONDS):
+        if advance_runs():
+            wakeups.send(DISPATCHER)
     if not task.request.called_directly:
         poll_and_wait(task, conf().poll_interval_seconds)  # The ticks may be waiting behind many of these tasks.
 

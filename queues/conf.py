@@ -47,6 +47,9 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
 
 DASHBOARD_STORE = "deadletters.triage.letters.store.Store"
 
+MIN_CONNECTIONS = 4
+"""The lowest MAX_CONNECTIONS, which leaves one connection for each purpose in `queues.workers.connections`."""
+
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
@@ -107,8 +110,8 @@ class QueueSettings:
     unhandled_grace_seconds: float = 3600
     """How long a message waits for a worker that handles its type before it is dead-lettered."""
 
-    max_connections: int = 20
-    """Connections to the default database per draining process. Atomic `concurrency` is at most this minus 2."""
+    max_connections: int = 15
+    """Connections to the default database per worker process. The default allows an atomic `concurrency` of 10."""
     journal_dir: Path = field(default_factory=_default_journal_dir)
     """A local directory for the crash journal. It should outlive the worker process."""
     lease_seconds: float = 30
@@ -172,6 +175,7 @@ class QueueSettings:
 
     def _check_numbers(self) -> None:
         """Validate the numeric settings that are the same for all sources."""
+        _check_integer("MAX_CONNECTIONS", self.max_connections, MIN_CONNECTIONS, 10_000)
         for name in (setting.name for setting in fields(self) if setting.type in (int, float)):
             value = getattr(self, name)
             allows_zero = name in ("unhandled_grace_seconds", "delivery_log_months_ahead")
@@ -180,7 +184,6 @@ class QueueSettings:
         if self.renewal_seconds >= self.lease_seconds:
             expected = f"less than LEASE_SECONDS ({self.lease_seconds})"
             raise InvalidSetting("RENEWAL_SECONDS", self.renewal_seconds, expected)
-        _check_integer("MAX_CONNECTIONS", self.max_connections, 2, 10_000)
         _check_integer("DELIVERY_LOG_MONTHS_AHEAD", self.delivery_log_months_ahead, 0, 120)
         for name in ("delivery_log_retention_days", "deduplication_days"):
             if getattr(self, name) is not None:

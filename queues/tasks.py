@@ -4,15 +4,16 @@ import math
 import threading
 import time
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from concurrent.futures import wait
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from celery import Task, shared_task
 from celery.signals import worker_process_shutdown, worker_ready
-from django.db import OperationalError, connection
+from django.db import OperationalError
 from django.db.models import Exists, Q
 
 from queues import hooks, perspectives
@@ -26,7 +27,8 @@ from queues.perspectives import subscriptions
 from queues.store import counters, partitions
 from queues.upkeep import deduplication, periodic, polling, stranded
 from queues.upkeep.periodic import Work
-from queues.workers import heartbeat, schedule, shutdown, wakeups
+from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
+from queues.workers.connections import connect_for_short_queries
 
 log = get_logger(__name__)
 
@@ -83,7 +85,8 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
     a thread does the work of the ticks that cannot get through.
     """
     if is_from_poll:
-        polling.acknowledge(source)
+        with connect_for_short_queries():
+            polling.acknowledge(source)
     elif _empty_drains[source] >= MAX_EMPTY_DRAINS and _get_age(source) < MERGE_SECONDS:
         wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], delay_seconds=MERGE_SECONDS))
         return
@@ -95,17 +98,23 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
         while not has_ended.wait(1) and not shutdown.is_requested():
             _poll(celery_queues, draining=sources)
 
+    worker = heartbeat.CeleryWorker.current
     poller = periodic.start_thread(poll_while_busy)
     try:
         report = drain(
-            *sources, seconds=conf().drain_seconds, should_stop=shutdown.is_requested, on_backlog=polling.wake
+            *sources,
+            seconds=conf().drain_seconds,
+            should_stop=shutdown.is_requested,
+            on_backlog=polling.wake,
+            max_memory_kb=worker.max_memory_kb if worker else None,
         )
     finally:
         has_ended.set()
     _empty_drains[source] = 0 if report.messages or report.more else _empty_drains[source] + 1
     _last_times[source] = time.monotonic()
     if report.more:
-        polling.wake(source)
+        with connect_for_short_queries():
+            polling.wake(source)
     wait([poller], timeout=conf().drain_seconds)
     if schedule.get_tick().queue not in celery_queues and _get_age("poll") >= conf().poll_interval_seconds:
         _poll(celery_queues)  # There may be no worker that receives the ticks.
@@ -119,9 +128,11 @@ def tick(task: Task, is_from_worker: bool = False) -> None:
     Beat sends this task. If beat stops, workers do, so that messages are retried and an alert can report it.
     """
     if is_from_worker:
-        periodic.record_stand_in()
+        with connect_for_short_queries():
+            periodic.record_stand_in()
     elif task.request.called_directly or _get_age("tick") >= periodic.TICK_PRECISION.total_seconds():
-        periodic.record_tick()
+        with connect_for_short_queries():
+            periodic.record_tick()
         _last_times["tick"] = time.monotonic()
     poll_or_merge(task)
 
@@ -147,21 +158,22 @@ queues_task(name=wakeups.RUN_DUE_TASK)(poll_or_merge)
 
 
 def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:
-    for step in (
-        partial(polling.wake_due_sources, set(SOURCES).difference(draining)),
-        partial(periodic.run_due, celery_queues, beside_handlers=bool(draining)),
-    ):
-        try:
-            step()
-        except Exception as error:
-            _report_failure(error)
+    with _log_failure():
+        with connect_for_short_queries():
+            with _log_failure():  # The periodic work must still run, so that an alert can report the stalled queues.
+                polling.wake_due_sources(set(SOURCES).difference(draining))
+            due_work = periodic.find_due(celery_queues, beside_handlers=bool(draining))
+        periodic.start_runs(due_work)
     _last_times["poll"] = time.monotonic()
 
 
-def _report_failure(error: Exception) -> None:
-    log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, OperationalError))
-    if not connection.in_atomic_block:
-        connection.close()
+@contextmanager
+def _log_failure() -> Iterator[None]:
+    """Log an error instead of raising it. The next poll tries again."""
+    try:
+        yield
+    except Exception as error:
+        log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, OperationalError))
 
 
 def _wait_for_work(celery_queues: Collection[str]) -> None:
@@ -181,8 +193,8 @@ def _wait_for_work(celery_queues: Collection[str]) -> None:
 @worker_ready.connect
 def create_partitions(**_: Any) -> None:
     """Create the delivery log's monthly partitions before the worker needs them."""
-    # Pool processes are forked from this thread, and must inherit neither a connection nor a connection pool.
-    periodic.start_thread(partial(partitions.create_upcoming, conf().delivery_log_months_ahead)).result()
+    with connect_for_short_queries():
+        partitions.create_upcoming(conf().delivery_log_months_ahead)
 
 
 @worker_ready.connect
@@ -195,25 +207,29 @@ def start_watching(sender: Any, **_: Any) -> None:
 
 
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
-    is_starting, check_beat_at = bool(sources), time.monotonic() + BEAT_CHECK_SECONDS
+    is_starting, check_beat_at = True, time.monotonic() + BEAT_CHECK_SECONDS
     while not shutdown.is_requested():
-        try:
+        with _log_failure(), connect_for_short_queries():
             if is_starting:
-                perspectives.subscribe()
-                hooks.subscribe()
-                for source in sources:  # The broker may have lost the wake-ups that were waiting for a worker.
-                    polling.acknowledge(source)
+                _prepare_worker(sources)
                 is_starting = False
             recover_crashed_drains()  # The journals are on this host.
             if not receives_ticks:  # The worker that does may be stopped, or may not exist.
                 polling.wake_due_sources(sources)
             elif time.monotonic() >= check_beat_at and not _stand_in_for_beat():
                 check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
-        except Exception as error:
-            _report_failure(error)
-        if receives_ticks:
-            connection.close()  # It is rarely needed.
         time.sleep(conf().poll_interval_seconds)
+
+
+def _prepare_worker(sources: Collection[str]) -> None:
+    """Do the part of a worker's start-up that needs the database. It is safe to repeat."""
+    if sources:
+        perspectives.subscribe()
+        hooks.subscribe()
+    for source in sources:  # The broker may have lost the wake-ups that were waiting for a worker.
+        polling.acknowledge(source)
+    if worker := heartbeat.CeleryWorker.current:
+        capacity.log_warnings(sources, child_processes=worker.child_processes)
 
 
 def _stand_in_for_beat() -> bool:

@@ -48,7 +48,7 @@ def check_beat() -> None:
 
 
 WORK = (
-    periodic.Work(name="watch runs", function=check_runs, seconds=30),
-    periodic.Work(name="watch queues", function=check_queues, seconds=30),
-    periodic.Work(name="watch beat", function=check_beat, seconds=30),
+    periodic.Work(name="watch runs", function=check_runs, seconds=30, is_urgent=True),
+    periodic.Work(name="watch queues", function=check_queues, seconds=30, is_urgent=True),
+    periodic.Work(name="watch beat", function=check_beat, seconds=30, is_urgent=True),
 )

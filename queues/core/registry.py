@@ -209,6 +209,9 @@ class Registry:
         names = self.with_other_names([message_type])
         return next((self._handlers[name] for name in names if name in self._handlers), None)
 
+    def handlers(self) -> tuple[Handler, ...]:
+        return tuple(self._handlers.values())
+
     def types(self) -> tuple[str, ...]:
         """Return all names of the message types that have a handler."""
         return tuple(sorted(self.with_other_names(self._handlers)))

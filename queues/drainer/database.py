@@ -15,6 +15,7 @@ from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
 from queues.db import create_connection, fetch_value, use_unpooled_connection
+from queues.workers.connections import IDLE_SECONDS, count_handler_connections
 
 MAX_TIMEOUT_MS = 2**31 - 1
 
@@ -55,16 +56,18 @@ def create_pooled_connection() -> Any:
     """Return a new, unopened Django connection to the default database.
 
     Pooled connections share Django's connection pool. If the project configures that pool, its options apply.
-    Otherwise the pool holds MAX_CONNECTIONS connections, less one for the drain loop.
+    Otherwise the pool holds the part of MAX_CONNECTIONS that is not reserved.
     """
     connection = create_connection()
     options = connection.settings_dict["OPTIONS"]
     if not options.get("pool"):
         connection.settings_dict.update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=True)
+        size = count_handler_connections()
         options["pool"] = {
             "min_size": 0,
-            "max_size": conf().max_connections - 1,
-            "max_idle": 30,
+            "max_size": size,
+            # The pool closes only one connection per interval, and none in the interval in which they became idle.
+            "max_idle": IDLE_SECONDS / (size + 1),
             "timeout": conf().time_limit_seconds,
         }
     return connection
@@ -94,6 +97,14 @@ class Session:
     def is_broken(self) -> bool:
         """True if a query has found the connection lost, even if a handler has caught that error."""
         return self.connection.connection is not None and bool(self.connection.connection.broken)
+
+    @property
+    def must_wait(self) -> bool:
+        """True if a query would now have to wait until another thread returns its connection to the pool."""
+        if not self.pooled or self.connection.connection is not None:
+            return False
+        stats = self.connection.pool.get_stats()  # type: ignore[attr-defined]
+        return bool(stats["pool_size"] >= stats["pool_max"] and not stats["pool_available"])
 
     def release_connection(self) -> None:
         """Return a connection that no handler has used to the pool, unless it is kept open."""

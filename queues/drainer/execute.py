@@ -263,11 +263,20 @@ class JobRunner:
         """Record results in a new transaction, on a connection that no handler has changed."""
         self.session.clean_up()
         self.job.unsaved = results
-        if any(result.may_be_outage for result in results):
+        if self.should_leave_to_drain_loop(results):
             self.pending.clear()
             return
         self.finish(record.save(results))
         self.job.unsaved = []
+
+    def should_leave_to_drain_loop(self, results: list[Result]) -> bool:
+        """Return True if the job should end here, so that the drain loop saves the results on its own connection."""
+        if any(result.may_be_outage for result in results):
+            return True
+        if self.job.run_alone:  # Its recorded start must be cleared before another message runs.
+            return False
+        # A handler could take the last connection just after the check, which an alert must not risk.
+        return self.session.must_wait or self.job.claim.lane.sends_alerts
 
     def finish(self, results: list[Result]) -> None:
         """Update the journal and the job after results have been committed."""

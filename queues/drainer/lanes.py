@@ -10,8 +10,9 @@ from datetime import timedelta
 
 from queues.conf import conf
 from queues.core import tuning
+from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.registry import Handler
-from queues.core.sources import Queue
+from queues.core.sources import OUTBOX, Queue
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery, Result
 from queues.store.claims import ClaimedMessage, ClaimKind, Lease
@@ -52,6 +53,11 @@ class Lane:
     def is_atomic(self) -> bool:
         """True if each of the lane's workers needs a database connection the whole time."""
         return self.handler is None or self.handler.atomic
+
+    @property
+    def sends_alerts(self) -> bool:
+        """True if the lane is an alert channel. Its notifications must get out however busy the handlers are."""
+        return self.queue.source == OUTBOX and self.name.startswith(ALERT_PREFIX)
 
     @property
     def min_overdue(self) -> timedelta:

@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from billiard.compat import mem_rss
 from django.db import Error, connection
+from psycopg_pool import PoolTimeout
 
 from queues import hooks, perspectives
 from queues.conf import conf
@@ -32,7 +34,7 @@ from queues.logs import get_logger
 from queues.perspectives import catch_up
 from queues.store import claims, counters
 from queues.store.workers import RunningMessage
-from queues.workers import circuits, heartbeat, renames
+from queues.workers import circuits, connections, heartbeat, renames
 
 log = get_logger(__name__)
 
@@ -78,6 +80,7 @@ def drain(
     should_stop: Callable[[], bool] = lambda: False,
     on_backlog: Callable[[str], object] = lambda _source: None,
     only: Queue | None = None,
+    max_memory_kb: int | None = None,
 ) -> DrainReport:
     """Deliver messages on worker threads until none is due. Exits the process if a handler is stuck.
 
@@ -87,6 +90,7 @@ def drain(
         should_stop: Once it returns True, running handlers finish and the other claimed messages are released.
         on_backlog: Called with a source, at most once a second, if more of it is due than this process can start.
         only: Leave the other queues of these sources alone.
+        max_memory_kb: Start no more handlers once the process's peak resident memory exceeds this many kilobytes.
 
     Raises:
         ValueError: A source is unknown.
@@ -99,7 +103,7 @@ def drain(
             threads.connect()
             _prepare(sources)
             with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
-                state = ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog)
+                state = ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog, max_memory_kb)
                 if only:
                     state.queues = [only]
                 return state.run()
@@ -108,6 +112,7 @@ def drain(
             raise
         finally:
             watchdog.arm_backstop([])
+            threads.close_connection_when_idle()
 
     return threads.drain_loop.submit(run).result()
 
@@ -290,10 +295,13 @@ class ThreadedDrain(Drain):
         threads: Threads,
         seconds: float | None,
         on_backlog: Callable[[str], object],
+        max_memory_kb: int | None,
     ) -> None:
         super().__init__(sources, journal_directory, should_stop)
         self.threads = threads
         self.on_backlog = on_backlog
+        self.max_memory_kb = max_memory_kb
+        self.pool_size = connections.count_handler_connections()
         self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
         self.worker_exited = threading.Event()
         self.isolated_jobs: list[Job] = []
@@ -321,9 +329,23 @@ class ThreadedDrain(Drain):
     def is_stopping(self) -> bool:
         return self.error is not None or self.should_stop()
 
+    def exceeds_memory_limit(self) -> bool:
+        """Return True if the drain must end so that Celery can replace the process. Uses Celery's own measure."""
+        # Even a new process can exceed the limit. Like a Celery task, the first job runs regardless.
+        if not self.max_memory_kb or not self.report.by_source:
+            return False
+        return bool(mem_rss() > self.max_memory_kb)
+
+    def should_stop_job(self, job: Job) -> bool:
+        """Return True if the remaining messages of a job must be released instead of started."""
+        if self.is_stopping():
+            return True
+        # A job that runs alone starts after all others, so the memory limit could prevent it in every drain.
+        return self.exceeds_memory_limit() and not job.run_alone and not job.claim.lane.sends_alerts
+
     def run(self) -> DrainReport:
-        # A wake-up is usually for the first queue. Start on it before spending time on the others.
-        self.queues_to_poll = self.queues[:1]
+        # A wake-up is for the first source. Start on it before spending time on the others.
+        self.queues_to_poll = [queue for queue in self.queues if queue.source == self.sources[0]]
         while True:
             self.worker_exited.clear()
             try:
@@ -341,12 +363,14 @@ class ThreadedDrain(Drain):
         heartbeat.beat(self.sources)
         self.counter.save()
         if self.report.messages:
-            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
+            self.roll_up_counters()
+            self.threads.usage.forget_idle_lanes()
             log.info("drained", **{str(kind): count for kind, count in self.report.counts.items()})
         return self.report
 
     def step(self) -> bool:
         """Collect finished jobs and start new ones. Return False if the drain has ended."""
+        self.threads.usage.measure(self.lanes.values())
         self.reap_workers()
         self.enforce_time_limits()
         self.renew_leases()
@@ -354,7 +378,7 @@ class ThreadedDrain(Drain):
         self.collect()
 
         is_idle = not self.claims and not self.worker_count
-        if is_idle and (self.is_stopping() or time.monotonic() >= self.ends_at):
+        if is_idle and (self.is_stopping() or self.exceeds_memory_limit() or time.monotonic() >= self.ends_at):
             self.report.more = True
             return False
         self.poll_queues(is_idle=is_idle)
@@ -376,8 +400,15 @@ class ThreadedDrain(Drain):
         """Stop claiming. Unless it can resume, the loop raises the error when the running handlers have finished."""
         if self.error is None:
             self.error, self.failed_at = error, time.monotonic()
-        if isinstance(error, Error):
-            self.outage_at = time.time()
+        # A pool can time out because the server has no free connection. The drain loop must then keep its own.
+        if not isinstance(error.__cause__, PoolTimeout):
+            if isinstance(error, Error):
+                self.outage_at = time.time()
+            self.reconnect()
+        self.resume_at = time.monotonic() + RESUME_SECONDS
+
+    def reconnect(self) -> None:
+        """Replace the drain loop's connection, and those in the pool that are broken."""
         connection.close()
         self.threads.discard_broken_connections()
         try:
@@ -387,7 +418,6 @@ class ThreadedDrain(Drain):
             # that is backing off after a failed health check would then wait on the closed pool until its timeout.
             if time.monotonic() >= self.failed_at + POOL_CLOSE_DELAY_SECONDS:
                 self.threads.disconnect()
-        self.resume_at = time.monotonic() + RESUME_SECONDS
 
     def resume(self) -> None:
         """Claim again if the errors have stopped, so that other messages need not wait for a slow handler to finish."""
@@ -404,23 +434,21 @@ class ThreadedDrain(Drain):
             if claim.lane.workers:
                 claim.lane.longest_seconds = max(claim.lane.longest_seconds, time.monotonic() - claim.claimed_at)
 
-        for key, lane in list(self.lanes.items()):
+        for lane in self.threads.usage.sort(lane for lane in self.lanes.values() if lane.due or lane.ready):
             if self.is_stopping():
                 break
-            if lane.due or lane.ready:
-                self.schedule_lane(key, lane)
+            self.schedule_lane(lane)
 
         if self.isolated_jobs and not self.worker_count and not self.error:
             lane, jobs = self.isolated_jobs[0].claim.lane, deque(self.isolated_jobs)
             self.isolated_jobs = []
             self.isolated_worker = self.start_worker(lane, partial(self.work_alone, lane, jobs))
 
-    def schedule_lane(self, key: tuple[Queue, str], lane: Lane) -> None:
+    def schedule_lane(self, lane: Lane) -> None:
         """Claim messages for a lane if it may, and start workers for its ready jobs."""
         idle_workers = self.count_idle_workers(lane)
         if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
             self.fill_lane(lane, limit)
-            self.lanes[key] = self.lanes.pop(key)  # The other lanes go first next time.
         for _ in range(min(idle_workers, len(lane.ready))):
             self.start_worker(lane, partial(self.work, lane, lane.ready))
 
@@ -439,7 +467,11 @@ class ThreadedDrain(Drain):
 
         It must become idle when its time is up, before a job runs alone, and when a handler is overdue. As long as a
         slower lane occupies it anyway, a lane is still served. The slowest never is, so they end one after the other.
+
+        Above the memory limit, any handler could be the one that leaks, so only alerts are still sent.
         """
+        if self.exceeds_memory_limit() and not lane.sends_alerts:
+            return False
         if time.monotonic() < self.ends_at and not self.isolated_jobs and not self.overdue_counts:
             return True
         if lane in self.overdue_counts or any(job.claim.lane is lane for job in self.isolated_jobs):
@@ -452,11 +484,10 @@ class ThreadedDrain(Drain):
         """Return how many more workers the lane's concurrency and the process's limits allow."""
         available = lane.concurrency - len(lane.workers)
         if lane.is_atomic:
-            in_use = 1 + sum(len(other.workers) for other in self.lanes.values() if other.is_atomic)
-            free = conf().max_connections - in_use
-            # The last connection only goes to a lane that has none, so that one lane cannot starve the others.
-            available = min(available, max(free - 1, 0 if lane.workers else min(free, 1)))
-        if lane.queue.source == OUTBOX:
+            in_use = sum(len(other.workers) for other in self.lanes.values() if other.is_atomic)
+            usable = connections.count_usable_by_one_type(self.pool_size - in_use, is_running=bool(lane.workers))
+            available = min(available, usable)
+        if lane.queue.source == OUTBOX and not lane.sends_alerts:
             publishing = sum(len(other.workers) for other in self.lanes.values() if other.queue.source == OUTBOX)
             available = min(available, MAX_PARALLEL_DESTINATIONS - publishing)
         return max(available, 0)
@@ -483,7 +514,7 @@ class ThreadedDrain(Drain):
                     return
                 started = time.monotonic()
                 try:
-                    JobRunner(job, session, self.is_stopping).run()
+                    JobRunner(job, session, partial(self.should_stop_job, job)).run()
                     if delivered := len(job.recorded) + len(job.unsaved):
                         lane.observe((time.monotonic() - started) / delivered)
                 finally:
@@ -540,6 +571,12 @@ class ThreadedDrain(Drain):
                 overdue, self.journal_directory, running_alone=self.worker_count == 1, outage_at=self.outage_at
             )
 
+    def roll_up_counters(self) -> None:
+        """Roll up one batch, at most once per poll interval. The drain loop can do nothing else meanwhile."""
+        if time.monotonic() >= self.threads.roll_up_at:
+            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
+            self.threads.roll_up_at = time.monotonic() + conf().poll_interval_seconds
+
     def run_periodic_work(self) -> None:
         """Wake other drainers if there is a backlog, do maintenance and send the heartbeat."""
         if self.backlog_timer.is_due():
@@ -547,7 +584,7 @@ class ThreadedDrain(Drain):
                 self.on_backlog(source)
         if self.maintenance_timer.is_due():
             recover_crashed_drains()
-            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
+            self.roll_up_counters()
         if self.status_timer.is_due() and self.claims:
             oldest = min(self.claims, key=lambda claim: claim.start_by)
             running = [

@@ -1,6 +1,7 @@
 """The threads of a draining process. They outlive a drain, so that connections and async clients can be reused."""
 
 import asyncio
+import math
 import os
 import threading
 from collections.abc import Callable
@@ -9,12 +10,14 @@ from contextlib import suppress
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connection
+from django.db import connection, connections
 from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
 from queues.db import use_unpooled_connection
 from queues.drainer import database
+from queues.drainer.fairness import RecentUsage
+from queues.workers.connections import IDLE_SECONDS
 
 
 class Threads:
@@ -32,7 +35,11 @@ class Threads:
         self._event_thread = threading.Thread(target=self._run_event_loop, name="queues-async", daemon=True)
         self._event_thread.start()
         self._is_closing = False
+        self._idle_timer: asyncio.TimerHandle | None = None
         self.reset_sql = ""
+        self.usage = RecentUsage()
+        self.roll_up_at = -math.inf
+        """The `time.monotonic()` value from which a drain of this process next rolls up the counters."""
 
     def _run_event_loop(self) -> None:
         while True:
@@ -68,6 +75,17 @@ class Threads:
         if connection.connection is None:
             use_unpooled_connection()
             self.reset_sql = database.build_reset_sql()
+
+    def close_connection_when_idle(self) -> None:
+        """Close the drain loop's connection after IDLE_SECONDS, unless this is called again before then."""
+
+        def restart_timer() -> None:
+            if self._idle_timer:
+                self._idle_timer.cancel()
+            # The executor has one thread, so it never closes the connection during a drain.
+            self._idle_timer = self._event_loop.call_later(IDLE_SECONDS, self.drain_loop.submit, connections.close_all)
+
+        self._event_loop.call_soon_threadsafe(restart_timer)
 
     def discard_broken_connections(self) -> None:
         """Check the pool's idle connections now. A worker would back off exponentially after each broken one."""

@@ -8,8 +8,9 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -24,6 +25,7 @@ from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
 from queues.workers import schedule, wakeups
+from queues.workers.connections import NoFreeConnection, connect_for_periodic_work, connect_for_short_queries
 
 log = get_logger(__name__)
 
@@ -43,6 +45,8 @@ MAX_RUN_SECONDS = 600
 MAX_INTERRUPTIONS = 2
 """Work that was interrupted this often in a row may be killing its process, and no longer runs beside handlers."""
 MAX_ERROR_LENGTH = 1_000
+CONNECTION_WAIT_SECONDS = 0.25
+"""Long enough for the work that has just ended to close its connection."""
 
 
 class NothingDone(Exception):
@@ -60,6 +64,8 @@ class Work:
         role: A key of CELERY_QUEUES. Only workers that consume that queue run the work. None means any worker.
         is_needed: Returns a condition on the work's row. While it holds, every tick runs the work.
         only_if_needed: `is_needed` covers everything, so the function need not be called while it is false.
+        is_urgent: Alerts depend on the work. If slow work occupies the connections for periodic work, it runs on the
+            connection for short queries, so it must never wait for another service.
     """
 
     name: str
@@ -69,6 +75,7 @@ class Work:
     role: str | None = None
     is_needed: Callable[[], Q] | None = None
     only_if_needed: bool = False
+    is_urgent: bool = False
 
 
 PROVIDERS: list[Callable[[], Iterable[Work]]] = []
@@ -184,7 +191,7 @@ def get_last_tick() -> datetime | None:
 
 
 Runs = dict[str, Future[str | None]]
-"""By the name of the work: its masked error, an empty string after a success, or None if another process took it."""
+"""By the name of the work: its masked error, an empty string after a success, or None if it did not run here."""
 
 
 def run_due(
@@ -194,14 +201,20 @@ def run_due(
     everything: bool = False,
     patience: float = 1,
 ) -> Runs:
-    """Run the work that is due, oldest first, on another thread. Inside a transaction, it runs on this thread.
+    """Find the work that is due, and start it. See `find_due` and `start_runs` for the arguments."""
+    states = find_due(celery_queues, beside_handlers=beside_handlers, everything=everything)
+    return start_runs(states, everything=everything, patience=patience)
 
-    Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread.
+
+def find_due(
+    celery_queues: Collection[str] | None = None, *, beside_handlers: bool = False, everything: bool = False
+) -> list[WorkState]:
+    """Return the work that is due and not running, starting with the work that has waited longest.
 
     Args:
         celery_queues: The queues that this worker consumes. None means all.
         beside_handlers: This process is running handlers, which would be blamed if the work killed it.
-        everything: Also run enabled work that is not due, and keep the order in which the apps list it.
+        everything: Also return enabled work that is not due, and keep the order in which the apps list it.
     """
     works = [
         work
@@ -216,20 +229,37 @@ def run_due(
     if beside_handlers:
         states = [state for state in states if state.interruptions < MAX_INTERRUPTIONS]
     if everything:  # Earlier work of this pass can make later work needed.
-        states = [replace(state, is_needed=True) for state in states]
-    else:
-        due_times = {state.work.name: due_at for state in states if (due_at := state.due_at) and due_at <= state.now}
-        states = sorted((s for s in states if s.work.name in due_times), key=lambda state: due_times[state.work.name])
+        return [replace(state, is_needed=True) for state in states]
+    due = [state for state in states if state.due_at and state.due_at <= state.now]
+    return sorted(due, key=_get_start_of_wait)
 
+
+def _get_start_of_wait(state: WorkState) -> datetime:
+    # Nothing records when work became needed. If that counted as now, work with a backlog would always come before it.
+    if state.is_needed and state.row.started_at:
+        return state.row.started_at
+    return state.due_at or state.now
+
+
+def start_runs(states: Sequence[WorkState], *, everything: bool = False, patience: float = 1) -> Runs:
+    """Run work in order, on another thread. Inside a transaction, it runs on this thread.
+
+    Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread. If
+    the process has no connection for that thread, the rest stays due, for the next poll or for another process.
+
+    Args:
+        everything: Leave no work for later, even if that takes more connections than a worker may use.
+    """
     runs: Runs = {state.work.name: Future() for state in states}
     waiting = deque(states)
     if connection.in_atomic_block:
         _run_each(waiting, runs)
         return runs
+    run_waiting = _run_each if everything else _run_within_connection_limit
     has_thread = False
     for run in runs.values():
         if not has_thread:
-            start_thread(partial(_run_each, waiting, runs))
+            start_thread(partial(run_waiting, waiting, runs))
         has_thread = bool(wait([run], timeout=patience).done)
     return runs
 
@@ -248,7 +278,10 @@ def get_patience() -> float:
 
 
 def start_thread(function: Callable[[], object]) -> Future[None]:
-    """Call a function on a thread with its own connection, which neither waits for the pool nor delays an exit."""
+    """Call a function on a thread that neither uses the handlers' pool nor delays an exit.
+
+    In a worker, the function must connect through `queues.workers.connections`, which enforces MAX_CONNECTIONS.
+    """
     future: Future[None] = Future()
 
     def run() -> None:
@@ -275,12 +308,33 @@ def get_unfinished(max_age_seconds: float) -> list[Future[str | None]]:
     return [run for run, start in list(_running.values()) if time.monotonic() - start < max_age_seconds]
 
 
+def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
+    """Run the waiting work. If slow work occupies the connections for that, run only the urgent work."""
+    with suppress(NoFreeConnection), connect_for_periodic_work(wait_seconds=CONNECTION_WAIT_SECONDS):
+        _run_each(waiting, runs)
+
+    urgent: deque[WorkState] = deque()
+    for state in _take_each(waiting):
+        if state.work.is_urgent:
+            urgent.append(state)
+        else:
+            runs[state.work.name].set_result(None)
+    if urgent:
+        with suppress(NoFreeConnection), connect_for_short_queries():
+            _run_each(urgent, runs)
+    for state in urgent:
+        runs[state.work.name].set_result(None)
+
+
+def _take_each(waiting: deque[WorkState]) -> Iterator[WorkState]:
+    """Remove and yield the waiting work. Other threads may be taking from the same deque."""
+    with suppress(IndexError):
+        while True:
+            yield waiting.popleft()
+
+
 def _run_each(waiting: deque[WorkState], runs: Runs) -> None:
-    while True:
-        try:
-            state = waiting.popleft()
-        except IndexError:
-            return
+    for state in _take_each(waiting):
         name, result = state.work.name, None
         entry = (runs[name], time.monotonic())
         if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
@@ -333,10 +387,8 @@ def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
     """Keep renewing the lease of a run until it ends or counts as hanging."""
     deadline = time.monotonic() + MAX_RUN_SECONDS
     while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
-        try:
+        with suppress(Error), connect_for_short_queries():
             leased.update(lease_expiry=Now() + LEASE)
-        except Error:
-            connection.close()
 
 
 def _report(name: str, error: BaseException) -> str:

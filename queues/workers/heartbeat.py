@@ -31,6 +31,7 @@ from functools import cache
 from typing import Any
 from uuid import UUID
 
+from celery.concurrency import prefork
 from celery.signals import worker_init, worker_ready, worker_shutdown
 from celery.worker import state
 from django.db import Error
@@ -42,11 +43,11 @@ from uuid_utils.compat import uuid7
 from queues.conf import conf
 from queues.core.registry import registry
 from queues.core.sources import SHORT_NAMES
-from queues.db import use_unpooled_connection
 from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage
+from queues.workers.connections import connect_for_short_queries
 
 log = get_logger(__name__)
 
@@ -75,20 +76,29 @@ class CeleryWorker(threading.Thread):
         self.stopping = threading.Event()
 
     def run(self) -> None:
-        connection = use_unpooled_connection()
         seconds = 0.0
         while not self.stopping.wait(seconds):
             seconds = conf().instance_timeout_seconds / 3
             try:
-                self.beat()
+                with connect_for_short_queries():
+                    self.beat()
             except Exception as error:
                 log.warning("heartbeat_failed", error=str(error))
-            finally:
-                connection.close()  # Pool processes are forked from this one and must not keep the connection open.
-        with suppress(Error):
-            if self.get_queues():
+        if self.get_queues():
+            with suppress(Error), connect_for_short_queries():
                 workers.mark_stopped(self.id)
-        connection.close()
+
+    @property
+    def child_processes(self) -> int:
+        """The maximum number of pool processes, or 0 if the pool runs its tasks in the main process."""
+        if not issubclass(self.controller.pool_cls, prefork.TaskPool):
+            return 0
+        return int(self.controller.max_concurrency or self.controller.concurrency)
+
+    @property
+    def max_memory_kb(self) -> int | None:
+        """The memory above which Celery replaces a pool process, from the command line or the settings."""
+        return self.controller.max_memory_per_child if self.child_processes else None
 
     def get_queues(self) -> set[str]:
         return set(self.controller.app.amqp.queues.consume_from) & set(conf().get_celery_queues())

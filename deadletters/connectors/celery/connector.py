@@ -34,10 +34,10 @@ from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
 from queues.conf import conf
 from queues.core.outcomes import Terminal
-from queues.db import use_unpooled_connection
 from queues.masking.text import mask_and_truncate
 from queues.models import ServiceInstance
 from queues.transports.kombu import borrow_publisher
+from queues.workers.connections import connect_for_short_queries
 
 if TYPE_CHECKING:
     from deadletters.client.storage.deliveries import Deliveries
@@ -166,14 +166,11 @@ class LocalDashboard:
 
 @contextmanager
 def _use_database(problem: str = "The spool cannot be imported") -> Iterator[None]:
-    connection = use_unpooled_connection()  # This process forks the worker's other processes.
     try:
-        yield
+        with connect_for_short_queries():
+            yield
     except (ConnectorError, Error) as error:
         raise DashboardError(f"{problem}: {mask_and_truncate(str(error), 500)}") from error
-    finally:
-        with suppress(Error):
-            connection.close()
 
 
 def _parse(record: Record) -> ParsedRecord:

@@ -17,7 +17,7 @@ from queues.drainer.threads import close_threads
 from queues.logs import get_logger
 from queues.store import partitions
 from queues.transports.kombu import close_all
-from queues.workers import heartbeat
+from queues.workers import capacity, heartbeat
 
 log = get_logger(__name__)
 
@@ -54,6 +54,7 @@ class Command(BaseCommand):
                 try:
                     if not has_partitions:
                         partitions.create_upcoming(conf().delivery_log_months_ahead)
+                        capacity.log_warnings(sources)
                         has_partitions = True
                         connection.close()  # The drainer's threads have their own connections.
                     report = drain(*sources, should_stop=stop.is_set)

@@ -9,8 +9,9 @@ from django.db import NotSupportedError, connection, transaction
 
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
-from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many
+from queues import NewMessage, Terminal, append_event, drainer, handles, projects, publish, send, send_many
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.drainer.threads import close_threads
 from queues.models import CounterDelta, CounterTotal, InboxMessage
 from queues.perspectives import subscribe
 from queues.store.counters import Counters, get_counters, roll_up
@@ -285,3 +286,37 @@ def test_counters_match_rows_in_every_snapshot(sql):
     assert len(snapshots) > 3
     assert [pair for pair in snapshots if pair[0] != pair[1]] == []
     assert_counters_match_rows()
+
+
+@pytest.mark.django_db
+def test_roll_up_finishes_a_backlog_but_does_not_chase_new_deltas(sql, monkeypatch):
+    monkeypatch.setattr("queues.store.counters.ROLL_UP_BATCH_SIZE", 3)
+    for _ in range(5):
+        insert_messages(sql, 1)
+
+    def send_during_each_batch(execute, statement, *arguments):
+        result = execute(statement, *arguments)
+        if "queues_roll_up_counters" in statement:
+            insert_messages(sql, 1)
+        return result
+
+    with connection.execute_wrapper(send_during_each_batch):
+        assert roll_up(limit=100) == 3 + 3 + 1
+
+    assert_counters_match_rows()
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("handlers")
+def test_drains_of_a_process_roll_up_once_per_poll_interval(configure):
+    configure(POLL_INTERVAL_SECONDS=3600)
+    handles("test.N")(lambda message: None)
+    try:
+        for number in range(3):
+            send("test.N", number)
+            drainer.drain(INBOX)
+    finally:
+        close_threads()
+
+    assert CounterTotal.objects.get().succeeded == 1
+    assert get_counters()[INBOX].succeeded == 3

@@ -42,7 +42,7 @@ INVALID_VALUES = {
     "MAX_ATTEMPTS_OVERRIDE": [0],
     "MAX_DELAYS": [-1, {"broker": 3}],
     "MAX_DELAYS_OVERRIDE": [-1, True, "3", {"broker": 3}],
-    "MAX_CONNECTIONS": [1, 2.5],
+    "MAX_CONNECTIONS": [0, 3, 4.5, "10", None],
     "RENEWAL_SECONDS": [0, 30],
     "DELIVERY_LOG": ["some", None, {"inbox": "some"}, {"Inbox": "all"}],
     "DELIVERY_LOG_RETENTION_DAYS": [0, 36_526, 1.5, "90", True],

@@ -64,7 +64,7 @@ def test_max_connections_bounds_concurrent_handlers(configure, sql, atomic):
     send_numbers(40)
 
     assert drain_threaded().counts == {"success": 40}
-    assert len(backends) <= 3
+    assert len(backends) == 1
 
 
 @pytest.mark.sweep
@@ -92,7 +92,7 @@ def test_streams_of_mixed_types_keep_their_order_and_attempt_limits(configure, o
 @pytest.mark.parametrize("seconds", [None, 0.5])
 @pytest.mark.parametrize("use_streams", [True, False])
 def test_slow_type_does_not_starve_other_types_or_the_outbox(configure, use_streams, seconds):
-    configure(ROUTES={"here": "inbox"}, MAX_CONNECTIONS=4)
+    configure(ROUTES={"here": "inbox"}, MAX_CONNECTIONS=5)
     delivered = threading.Event()
     handles("test.Quick")(lambda message: delivered.set())
 

@@ -97,7 +97,7 @@ def test_context_variables_do_not_reach_the_next_message():
     ],
 )
 def test_handler_that_breaks_its_transaction_fails_alone(effects, configure, misuse):
-    configure(MAX_CONNECTIONS=2)
+    configure(MAX_CONNECTIONS=4)
     calls = []
 
     @handles("test.N", max_attempts=1)

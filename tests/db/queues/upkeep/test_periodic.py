@@ -3,8 +3,10 @@
 import threading
 from concurrent.futures import wait
 from datetime import timedelta
+from functools import partial
 
 import pytest
+from django.db.models import Q
 from django.db.models.functions import Now
 
 from queues.models import DueWork
@@ -138,3 +140,43 @@ def test_hanging_work_keeps_its_lease_and_delays_no_other_work(add_work, calls, 
     finally:
         gate.set()
         wait(runs.values(), TIMEOUT)
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("limit", "imports"), [(4, ["kafka"]), (15, ["kafka", "sqs"])])
+def test_only_urgent_work_runs_while_hanging_work_has_every_connection(
+    add_work, calls, configure, monkeypatch, limit, imports
+):
+    configure(MAX_CONNECTIONS=limit)
+    monkeypatch.setattr(periodic, "LEASE", timedelta(seconds=0.9))
+    gate, hanging_runs = threading.Event(), []
+    expiry = DueWork.objects.filter(name="kafka").values_list("lease_expiry", flat=True)
+    try:
+        for name in imports:
+            add_work(name, function=lambda: not gate.wait())
+            hanging_runs.append(periodic.run_due(patience=0)[name])
+            eventually(partial(calls.count, name), "the import starts")
+        add_work("retention", 2)
+        add_work("alerts", is_urgent=True)
+
+        wait(periodic.run_due().values(), TIMEOUT)
+
+        assert calls == [*imports, "alerts"]
+        first_expiry = expiry.get()
+        eventually(lambda: expiry.get() > first_expiry, "the lease is renewed")
+    finally:
+        gate.set()
+        wait(hanging_runs, TIMEOUT)
+
+    eventually(lambda: not wait(periodic.run_due().values(), TIMEOUT).done, "no work is due")
+    assert calls == [*imports, "alerts", "retention"]
+
+
+def test_needed_work_comes_before_the_next_part_of_a_backlog(add_work, calls):
+    add_work("index", 3, is_needed=lambda: Q(name="index"))
+    add_work("backlog", 2, lambda: True)
+
+    periodic.run_due()
+    periodic.run_due()
+
+    assert calls == ["index", "backlog", "index", "backlog"]

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 from asgiref.sync import sync_to_async
+from billiard.compat import mem_rss
 from django.db import connection, transaction
 
 from queues import Subject, Terminal, attributed, handles, projects
@@ -176,3 +177,26 @@ def crash_after_commit(message):
     while "test.Gate" not in get_path("starts").read_text():
         time.sleep(0.05)
     transaction.on_commit(crash)
+
+
+BURST_TYPES = [f"test.Burst{number}" for number in range(8)]
+
+
+def succeed_after_a_call(message):
+    time.sleep(0.3)
+    write(message)
+
+
+for burst_type in BURST_TYPES:
+    handles(burst_type)(succeed_after_a_call)
+
+leaked = []
+
+
+@handles("test.Leak")
+def leak_two_megabytes(message):
+    leaked.append(b"x" * 2 * 1024 * 1024)
+    time.sleep(0.02)
+    with get_path("memory").open("a") as file:
+        file.write(f"{os.getpid()} {mem_rss()}\n")
+    write(message)

@@ -1,0 +1,107 @@
+"""Warn a starting worker if it could take too many database connections, or has too few for its handlers."""
+
+from collections.abc import Collection
+
+from queues.conf import MIN_CONNECTIONS, conf
+from queues.core.registry import Handler, registry
+from queues.core.sources import INBOX, PERSPECTIVES
+from queues.db import fetch_all
+from queues.logs import get_logger
+from queues.workers import connections
+
+log = get_logger(__name__)
+
+SETTING = 'QUEUES["MAX_CONNECTIONS"]'
+POOL_SETTING = 'the max_size of the pool in DATABASES["default"]'
+
+# The limits of roles and databases do not apply to superusers. The value -1 means that there is no limit.
+_LOWEST_LIMIT_SQL = """
+SELECT 'the server' AS owner,
+       current_setting('max_connections')::integer
+       - current_setting('superuser_reserved_connections')::integer
+       - coalesce(current_setting('reserved_connections', true)::integer, 0) AS connections
+UNION ALL
+SELECT l.owner, l.connections
+  FROM pg_roles r
+  JOIN pg_database d ON d.datname = current_database()
+ CROSS JOIN LATERAL (VALUES ('the role ' || r.rolname, r.rolconnlimit),
+                            ('the database ' || d.datname, d.datconnlimit)) AS l (owner, connections)
+ WHERE r.rolname = session_user AND NOT r.rolsuper AND l.connections >= 0
+ ORDER BY connections
+ LIMIT 1
+"""
+
+
+def log_warnings(sources: Collection[str], *, child_processes: int = 0) -> None:
+    """Log the warnings for a worker that is starting. Makes one query.
+
+    Args:
+        sources: The source tables that the worker drains.
+        child_processes: The maximum size of its prefork pool, or 0 if it is a single process.
+    """
+    _check_database_limit(sources, child_processes)
+    _check_concurrency(sources)
+
+
+def _check_database_limit(sources: Collection[str], child_processes: int) -> None:
+    """Warn if the worker could use more than half of the connections that PostgreSQL allows."""
+    per_process = connections.count_reserved_connections()
+    if sources:
+        per_process += connections.count_handler_connections()
+    processes = max(child_processes, 1)
+    for_main_process = 1 if child_processes else 0
+    total = processes * per_process + for_main_process
+
+    (limit,) = fetch_all(_LOWEST_LIMIT_SQL)
+    half = limit.connections // 2
+    if total <= half:
+        return
+
+    suggestion = (half - for_main_process) // processes
+    if not sources:
+        remedy = "Run fewer processes, or raise that limit."
+    elif connections.get_project_pool_size():
+        remedy = f"Lower {POOL_SETTING}, or run fewer processes."
+    elif suggestion >= MIN_CONNECTIONS:
+        remedy = f"Set {SETTING} to {suggestion} or less, or run fewer processes."
+    elif conf().max_connections > MIN_CONNECTIONS:
+        lowest_total = processes * MIN_CONNECTIONS + for_main_process
+        remedy = (
+            f"Set {SETTING} to {MIN_CONNECTIONS}, its lowest value. The worker then opens up to {lowest_total}. If "
+            "that is still too many, run fewer processes or raise that limit."
+        )
+    else:
+        remedy = f"{SETTING} already has its lowest value, so run fewer processes or raise that limit."
+    log.warning(
+        "connection_limit_near",
+        problem=(
+            f"This worker can open {total} database connections, and {limit.owner} allows {limit.connections}. "
+            "Unless they go through a pooler such as PgBouncer, your application could be refused connections."
+        ),
+        remedy=remedy,
+    )
+
+
+def _check_concurrency(sources: Collection[str]) -> None:
+    """Warn about each atomic handler whose `concurrency` needs more connections than a process gives it."""
+    reachable = connections.count_usable_by_one_type(connections.count_handler_connections(), is_running=False)
+    setting = POOL_SETTING if connections.get_project_pool_size() else SETTING
+    for handler in _list_handlers(sources):
+        if handler.atomic and handler.concurrency > reachable:
+            log.warning(
+                "concurrency_not_reachable",
+                problem=(
+                    f"{handler.type} has concurrency={handler.concurrency}, but the database connections of a process "
+                    f"allow only {reachable} at a time."
+                ),
+                remedy=f"Raise {setting}, or lower the concurrency.",
+            )
+
+
+def _list_handlers(sources: Collection[str]) -> list[Handler]:
+    handlers: list[Handler] = []
+    if INBOX in sources:
+        handlers += registry.handlers()
+    if PERSPECTIVES in sources:
+        handlers += [projection.handler for projection in registry.projections()]
+    return handlers

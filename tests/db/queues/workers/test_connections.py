@@ -1,0 +1,44 @@
+"""The connections that a worker process reserves for short queries and for periodic work."""
+
+import pytest
+from django.db import connection
+
+from queues.db import execute, fetch_value
+from queues.workers import connections
+from queues.workers.connections import NoFreeConnection, connect_for_periodic_work, connect_for_short_queries
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+def test_session_has_ended_on_the_server_when_the_block_ends(monkeypatch):
+    monkeypatch.setattr(connections, "CLOSE_SECONDS", 60)
+    own_pid = fetch_value("SELECT pg_backend_pid()")
+
+    with connect_for_short_queries():
+        pid = fetch_value("SELECT pg_backend_pid()")
+        for number in range(200):  # The session needs a while to drop these.
+            execute(f"CREATE TEMPORARY TABLE scratch_{number} (name text)")
+
+    assert not fetch_value("SELECT count(*) FROM pg_stat_activity WHERE pid = %s", [pid])
+    assert fetch_value("SELECT pg_backend_pid()") == own_pid
+
+
+def test_short_queries_fall_back_to_a_free_connection_but_not_beyond_the_limit(configure, monkeypatch):
+    configure(MAX_CONNECTIONS=4)
+    monkeypatch.setattr(connections, "MAX_WAIT_SECONDS", 0.5)
+    monkeypatch.setattr(connections, "FALLBACK_SECONDS", 0.001)
+
+    with connect_for_short_queries(), connect_for_short_queries():
+        assert fetch_value("SELECT 1") == 1
+        with pytest.raises(NoFreeConnection), connect_for_short_queries():
+            pass
+
+
+def test_lost_connection_can_be_used_again(configure):
+    configure(MAX_CONNECTIONS=4)
+    with pytest.raises(connection.Database.OperationalError), connect_for_periodic_work(wait_seconds=0):  # noqa: PT012
+        connection.ensure_connection()
+        connection.connection.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    with connect_for_periodic_work(wait_seconds=0):
+        assert fetch_value("SELECT 1") == 1
