@@ -67,6 +67,8 @@ ON_REQUEST = {
     "retention": "tests.bench.retention.retention",
     "scheduler_scan": "tests.bench.scheduler_scan.scheduler_scan",
     "send_and_write": "tests.bench.queued.send_and_write",
+    "shared_database": "tests.bench.small_database.shared_database",
+    "snapshot": "tests.bench.small_database.snapshot",
     "subject_backfill": "tests.bench.subject_rules.subject_backfill",
     "subject_rule": "tests.bench.subject_rules.subject_rule",
 }

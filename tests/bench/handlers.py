@@ -1,5 +1,6 @@
 """The handlers of the inbox and incident benchmarks."""
 
+import os
 import time
 
 from queues import handles
@@ -48,7 +49,12 @@ def write_on_recovery(message):
 @handles("bench.brief")
 def brief(message):
     work.noop(message.payload)
-    time.sleep(0.3)
+    time.sleep(work.BRIEF_SECONDS)
+
+
+if "BENCH_MAX_CONNECTIONS" in os.environ:  # Further types would slow down the polls of the other benchmarks.
+    for message_type in work.BRIEF_TYPES:
+        handles(message_type)(brief)
 
 
 @handles("bench.minute")

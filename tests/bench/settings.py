@@ -13,6 +13,8 @@ BENCH_DIR = Path(os.environ["BENCH_DIR"])
 
 INSTALLED_APPS = ["tests.bench", *standalone.INSTALLED_APPS]
 QUEUES = {**standalone.QUEUES, "JOURNAL_DIR": BENCH_DIR / "journal"}
+if "BENCH_MAX_CONNECTIONS" in os.environ:
+    QUEUES["MAX_CONNECTIONS"] = int(os.environ["BENCH_MAX_CONNECTIONS"])
 LOG_LEVEL = os.environ.get("BENCH_LOG_LEVEL", "WARNING")
 LOGGING = {**standalone.LOGGING, "root": {"handlers": ["console"], "level": LOG_LEVEL}}
 DEADLETTERS = dict(standalone.DEADLETTERS)

@@ -15,6 +15,8 @@ Payload = dict[str, Any]
 IO_SECONDS = 0.05
 IO_CONCURRENCY = 50
 SLOW_SECONDS = 2
+BRIEF_SECONDS = 0.3
+BRIEF_TYPES = [f"bench.brief_{number}" for number in range(8)]
 
 
 class Mark(NamedTuple):
