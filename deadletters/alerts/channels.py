@@ -3,13 +3,14 @@
 import json
 import logging
 import re
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from functools import cache
 from typing import Any, ClassVar
 from urllib.parse import urlencode
 
-from django.db import transaction
+from django.db import Error, transaction
 from django.db.models.functions import Now
 
 from deadletters.audit import log
@@ -19,6 +20,7 @@ from queues import publish
 from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.exceptions import Unpublishable
 from queues.transports.base import OutgoingMessage
+from queues.workers.connections import connect_for_short_queries
 
 TIMEOUT_SECONDS = 30
 MAX_ATTEMPTS = 400
@@ -143,6 +145,11 @@ def send(channel: str, notification: Notification) -> None:
     Raises:
         AlertNotSent: The channel is unknown or invalid, or its service did not confirm the notification.
     """
+    _notify(channel, notification)
+    _record_delivery(channel)
+
+
+def _notify(channel: str, notification: Notification) -> None:
     from apprise import Apprise, NotifyFormat, NotifyType  # An optional dependency, and slow to import.
 
     url = conf().alert_channels.get(channel)
@@ -168,11 +175,22 @@ def send(channel: str, notification: Notification) -> None:
     )
     if not result:
         raise AlertNotSent(f"The channel {channel!r} did not accept the notification. The log has the details.")
-    with transaction.atomic():  # A lock timeout here would send the notification again.
+
+
+def _record_delivery(channel: str) -> None:
+    with transaction.atomic():  # Waiting for a locked rule would delay the channel's next notification.
         rules = AlertRule.objects.filter(channel=channel).select_for_update(skip_locked=True, no_key=True)
         AlertRule.objects.filter(pk__in=[rule.pk for rule in rules]).update(channel_worked_at=Now())
     if not log.has_recorded(DELIVERED):
         log.record(actor=ACTOR, action=DELIVERED, after={"channel": channel})
+
+
+def _send_from_worker(channel: str, notification: Notification) -> None:
+    """Send like `send`, but without the pool of a worker's thread, whose connections slow handlers may occupy."""
+    _notify(channel, notification)
+    # The channel has the notification. An error would make the outbox send it again.
+    with suppress(Error), connect_for_short_queries():
+        _record_delivery(channel)
 
 
 class AlertTransport:
@@ -184,11 +202,11 @@ class AlertTransport:
         channel = (message.destination or "").removeprefix(ALERT_PREFIX)
         notification = Notification(**json.loads(message.event_data))
         try:
-            send(channel, notification)
+            _send_from_worker(channel, notification)
         except AlertNotSent as error:
             if message.waited < LINK_ONLY_AFTER:
                 raise
             # Apprise does not say whether the channel is down or rejects this text. A rejected text must not block the
             # later notifications. If the channel is down, this call raises too, and the notification is retried.
-            send(channel, replace(notification, title="Check Deadletters", body=""))
+            _send_from_worker(channel, replace(notification, title="Check Deadletters", body=""))
             raise Unpublishable(f"The channel {channel!r} accepted only the link of the notification.") from error

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 from django.db import connection
 
-from deadletters.models import DeadLetter
+from deadletters.alerts import channels
+from deadletters.models import AlertRule, DeadLetter
 from queues import NewMessage, handles, publish, send, send_many
 from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.sources import SOURCES
@@ -17,6 +18,7 @@ from queues.db import fetch_value
 from queues.drainer import database, drain, loop, threads
 from queues.models import InboxMessage, OutboxMessage
 from queues.transports.routes import RESERVED_PREFIXES
+from tests.support.notifications import receive_webhooks
 from tests.support.rows import send_numbers
 from tests.support.threads import TIMEOUT, drain_threaded
 from tests.support.workers import eventually
@@ -149,6 +151,23 @@ def test_stream_is_published_and_retried_while_a_handler_has_the_only_connection
         eventually(lambda: not OutboxMessage.objects.exists(), "every message is published")
 
     assert calls == [0, 1, 2, 2, 3, 4]
+
+
+def test_pager_gets_each_alert_once_while_a_handler_has_the_only_connection(configure, settings):
+    configure(MAX_CONNECTIONS=4)
+    titles = ["First", "Second", "Third"]
+
+    with receive_webhooks() as (url, received):
+        settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"pager": url}}
+        rule = AlertRule.objects.create(name="Pager", channel="pager")
+        with drain_beside_slow_handler():
+            for title in titles:
+                channels.enqueue("pager", channels.Notification(title=title, body="Orders are failing"))
+            eventually(lambda: not OutboxMessage.objects.exists(), "every alert is sent")
+
+    assert [notification["title"] for notification in received] == titles
+    rule.refresh_from_db()
+    assert rule.channel_worked_at is not None
 
 
 def test_alert_is_sent_while_other_destinations_occupy_every_publishing_thread(add_transport, monkeypatch):
