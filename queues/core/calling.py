@@ -13,8 +13,12 @@ from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
 
-deadline: ContextVar[float | None] = ContextVar("deadline", default=None)
-"""The `time.monotonic()` value at which `call` cancels a coroutine, or None for no time limit."""
+deadline_getter: ContextVar[Callable[[], float | None]] = ContextVar("deadline_getter", default=lambda: None)
+"""Returns the `time.monotonic()` value at which `call` cancels a coroutine, or None for no time limit.
+
+The value can change while the coroutine runs, because waiting for a database connection postpones the deadline.
+"""
+DEADLINE_CHECK_SECONDS = 0.5
 
 current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_headers", default=None)
 """The headers of the message that is being handled. New messages inherit the request IDs among them."""
@@ -46,7 +50,7 @@ def call(function: Callable[..., object], *arguments: Any) -> object:
 
     Raises:
         TypeError: The function returned a generator, so its body has not run.
-        TimeoutError: A coroutine was cancelled at the `deadline`.
+        TimeoutError: A coroutine was cancelled at its deadline.
     """
     result = function(*arguments)
     if result is None:
@@ -59,8 +63,26 @@ def call(function: Callable[..., object], *arguments: Any) -> object:
 
 
 async def _await_result(awaitable: Awaitable[object]) -> object:
-    expires_at = deadline.get()
-    async with asyncio.timeout(None if expires_at is None else expires_at - time.monotonic()):
-        result = await awaitable
-        # An async decorator may return the coroutine that it wraps without awaiting it.
-        return await _await_result(result) if inspect.isawaitable(result) else result
+    loop, get_deadline = asyncio.get_running_loop(), deadline_getter.get()
+    timer: asyncio.TimerHandle | None = None
+
+    def check_deadline() -> None:
+        nonlocal timer
+        deadline = get_deadline()
+        if deadline is None:
+            return
+        remaining = deadline - time.monotonic()
+        if remaining > 0:
+            timer = loop.call_later(min(remaining, DEADLINE_CHECK_SECONDS), check_deadline)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        check_deadline()
+        try:
+            result = await awaitable
+        finally:
+            if timer:
+                timer.cancel()
+    # An async decorator may return the coroutine that it wraps without awaiting it.
+    return await _await_result(result) if inspect.isawaitable(result) else result

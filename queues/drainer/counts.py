@@ -4,7 +4,6 @@ import logging
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from contextvars import ContextVar
 
 from django.db import transaction
 
@@ -12,24 +11,21 @@ from deadletters.common.log_records import RecordFactory
 from queues.conf import dead_letter_store
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import OUTBOX
-from queues.drainer.delivery import Delivery, Result
+from queues.drainer.delivery import Result, running_delivery
 from queues.logs import get_logger
 
 log = get_logger(__name__)
 
 _FAILED_ATTEMPTS = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCONFIRMED, OutcomeKind.WORKER_LOST)
 
-_running: ContextVar[Delivery | None] = ContextVar("running_delivery", default=None)
 
-
-def watch_logging(delivery: Delivery) -> None:
-    """Set the delivery's `has_logged_error` if an error is logged in the current context."""
+def watch_logging() -> None:
+    """Make each logged error set `has_logged_error` on the `running_delivery` of its context."""
     RecordFactory.install()
-    _running.set(delivery)
 
 
 def _note_error(record: logging.LogRecord) -> None:
-    if record.levelno >= logging.ERROR and (delivery := _running.get()):
+    if record.levelno >= logging.ERROR and (delivery := running_delivery.get()):
         delivery.has_logged_error = True
 
 

@@ -1,12 +1,16 @@
 """Database connections of handlers: a bounded pool, and a clean session for every message."""
 
+import math
+import threading
 import time
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 import psycopg
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, Error, connections, reset_queries
+from django.db.utils import load_backend
 
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.codes import get_sqlstate
@@ -15,6 +19,7 @@ from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
 from queues.db import create_connection, fetch_value, use_unpooled_connection
+from queues.drainer.delivery import running_delivery
 from queues.workers.connections import IDLE_SECONDS, count_handler_connections
 
 MAX_TIMEOUT_MS = 2**31 - 1
@@ -52,13 +57,43 @@ def get_server_start() -> float:
     return time.time() - float(uptime)
 
 
+class PauseTimeLimitMixin:
+    """For a `DatabaseWrapper`. Stops the clock of the running handler while it waits for a connection.
+
+    A non-atomic handler connects at its first query. If the wait made it overdue, the process would exit, and that
+    would also interrupt the healthy handlers that have the connections. The pool's timeout limits the wait instead.
+    """
+
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        connect = super().get_new_connection  # type: ignore[misc]
+        delivery = running_delivery.get()
+        # A task that an async handler has left behind can outlive its delivery, and can run on another thread.
+        if delivery is None or delivery.deadline is None or delivery.thread_id != threading.get_ident():
+            return connect(conn_params)
+        remaining = delivery.deadline - time.monotonic()
+        if remaining <= 0:  # The watchdog must keep seeing an overdue handler.
+            return connect(conn_params)
+        delivery.deadline = math.inf
+        try:
+            return connect(conn_params)
+        finally:
+            delivery.deadline = time.monotonic() + remaining
+
+
+@cache
+def _get_wrapper_class(engine: str) -> Any:
+    """Return a subclass of the project's database backend, which may itself be a subclass, such as PostGIS."""
+    return type("DatabaseWrapper", (PauseTimeLimitMixin, load_backend(engine).DatabaseWrapper), {})
+
+
 def create_pooled_connection() -> Any:
     """Return a new, unopened Django connection to the default database.
 
     Pooled connections share Django's connection pool. If the project configures that pool, its options apply.
     Otherwise the pool holds the part of MAX_CONNECTIONS that is not reserved.
     """
-    connection = create_connection()
+    database = create_connection().settings_dict
+    connection = _get_wrapper_class(database["ENGINE"])(database, DEFAULT_DB_ALIAS)
     options = connection.settings_dict["OPTIONS"]
     if not options.get("pool"):
         connection.settings_dict.update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=True)
@@ -86,7 +121,7 @@ class Session:
         self.reset_sql = reset_sql
         self.pooled = pooled
         self.keep_open = keep_open
-        if pooled and not connections[DEFAULT_DB_ALIAS].settings_dict["OPTIONS"].get("pool"):
+        if pooled and not isinstance(connections[DEFAULT_DB_ALIAS], PauseTimeLimitMixin):
             connections[DEFAULT_DB_ALIAS] = create_pooled_connection()
         self.connection = connections[DEFAULT_DB_ALIAS]
         self.other_connections = [other for other in connections.all() if other is not self.connection]

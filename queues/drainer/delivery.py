@@ -38,6 +38,8 @@ MAX_REFUNDS = 3
 
 failure_observer: ContextVar[Callable[["Result", Failure], None] | None] = ContextVar("failure_observer", default=None)
 """Set by `testing.drain`, to receive each failed result with its masked error."""
+running_delivery: ContextVar["Delivery | None"] = ContextVar("running_delivery", default=None)
+"""The delivery whose handler is running in the current context."""
 
 
 @dataclass(slots=True, eq=False)

@@ -18,7 +18,7 @@ from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import counts, dispatch, record, sentry
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
-from queues.drainer.delivery import Delivery, Result, failure_observer
+from queues.drainer.delivery import Delivery, Result, failure_observer, running_delivery
 from queues.drainer.lanes import Job
 from queues.logs import get_logger
 
@@ -237,20 +237,21 @@ class JobRunner:
             # Callbacks run in order, so in a batch too, those of this handler see the headers of its own message.
             transaction.on_commit(partial(calling.current_headers.set, headers))
         delivery.started_at = time.time()
-        delivery.deadline = deadline = time.monotonic() + self.time_limit
+        delivery.deadline = time.monotonic() + self.time_limit
         # Context variables that the handler sets, such as the active language, must not reach the next message.
         context = copy_context()
-        context.run(calling.deadline.set, deadline)
-        context.run(counts.watch_logging, delivery)
+        context.run(calling.deadline_getter.set, lambda: delivery.deadline)
+        context.run(running_delivery.set, delivery)
+        counts.watch_logging()
         delivery.thread_id, delivery.scopes = threading.get_ident(), sentry.fork_scopes()
         try:
             returned = context.run(sentry.isolate(call, delivery.scopes))
         except Exception as error:
             delivery.check_for_secrets(body)
-            if isinstance(error, TimeoutError) and time.monotonic() >= deadline:
+            if isinstance(error, TimeoutError) and time.monotonic() >= delivery.deadline:
                 raise TimeLimitExceeded(self.time_limit) from error
             raise
-        if time.monotonic() >= deadline:
+        if time.monotonic() >= delivery.deadline:
             raise TimeLimitExceeded(self.time_limit)
 
         result = delivery.result(OutcomeKind.SUCCESS)

@@ -56,7 +56,7 @@ def _prepare_handler(export: Export) -> Replay:
     message = Message(id=message_id, type=name, payload=payload, headers=export.headers, meta=meta, raw=body)
 
     def call_handler(deadline: float | None) -> object:
-        calling.deadline.set(deadline)
+        calling.deadline_getter.set(lambda: deadline)
         argument = hooks.parse_dead_letter(message) if handler.hook_for else message
         return calling.call_with_message(handler.function, argument)
 

@@ -1,5 +1,6 @@
 """Handlers share the connections that MAX_CONNECTIONS leaves them, and nothing else waits for those connections."""
 
+import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -7,6 +8,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.db import connection
 
 from deadletters.alerts import channels
@@ -198,6 +200,42 @@ def test_wait_for_a_connection_uses_neither_an_attempt_nor_the_time_limit(config
 
     assert attempts == [1]
     assert not DeadLetter.objects.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("own_seconds", "failures"), [(0, 0), (1.2, 1)])
+def test_time_limit_of_a_non_atomic_handler_counts_only_its_own_time(configure, is_async, own_seconds, failures):
+    configure(MAX_CONNECTIONS=4, BACKOFF_BASE_SECONDS=300)
+    has_connection, has_started = threading.Event(), threading.Event()
+
+    @handles("test.Report")
+    def report(message):
+        has_connection.set()
+        assert has_started.wait(TIMEOUT)
+        time.sleep(1.5)
+
+    def query():
+        has_started.set()
+        InboxMessage.objects.count()
+
+    def mail(message):
+        query()
+        time.sleep(own_seconds)
+
+    async def mail_asynchronously(message):
+        await sync_to_async(query)()
+        await asyncio.sleep(own_seconds and 3600)
+
+    handles("test.Mail", atomic=False, time_limit=1)(mail_asynchronously if is_async else mail)
+    send("test.Report", 0)
+    with ThreadPoolExecutor(1) as executor:
+        result = executor.submit(drain_threaded)
+        assert has_connection.wait(TIMEOUT)
+        send("test.Mail", 0)
+
+    assert len(result.result().timeouts) == failures
+    assert result.result().counts["success"] == 2 - failures
 
 
 @pytest.mark.usefixtures("kept_threads")
