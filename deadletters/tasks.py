@@ -196,7 +196,7 @@ def cleanup() -> None:
 def dispatch_runs(task: Task) -> None:
     """Advance the active recovery runs. Requeues itself while work remains."""
     # Without a free connection, the runs are left to the periodic work "dispatch runs", in any process.
-    with suppress(NoFreeConnection), connect_for_periodic_work(wait_seconds=periodic.CONNECTION_WAIT_SECONDS):
+    with suppress(NoFreeConnection), connect_for_periodic_work():
         if advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:

@@ -21,6 +21,7 @@ from queues.conf import conf
 from queues.core.sources import SOURCES
 from queues.drainer import drain
 from queues.drainer.crash_recovery import recover_crashed_drains
+from queues.drainer.threads import get_threads
 from queues.logs import get_logger
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
@@ -28,7 +29,7 @@ from queues.store import counters, partitions
 from queues.upkeep import deduplication, periodic, polling, stranded
 from queues.upkeep.periodic import Work
 from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
-from queues.workers.connections import connect_for_short_queries
+from queues.workers.connections import PATIENT_FALLBACK_SECONDS, connect_for_short_queries
 
 log = get_logger(__name__)
 
@@ -85,8 +86,7 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
     a thread does the work of the ticks that cannot get through.
     """
     if is_from_poll:
-        with connect_for_short_queries():
-            polling.acknowledge(source)
+        get_threads().call_on_drain_loop(partial(polling.acknowledge, source))
     elif _empty_drains[source] >= MAX_EMPTY_DRAINS and _get_age(source) < MERGE_SECONDS:
         wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], delay_seconds=MERGE_SECONDS))
         return
@@ -113,8 +113,7 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
     _empty_drains[source] = 0 if report.messages or report.more else _empty_drains[source] + 1
     _last_times[source] = time.monotonic()
     if report.more:
-        with connect_for_short_queries():
-            polling.wake(source)
+        get_threads().call_on_drain_loop(partial(polling.wake, source))
     wait([poller], timeout=conf().drain_seconds)
     if schedule.get_tick().queue not in celery_queues and _get_age("poll") >= conf().poll_interval_seconds:
         _poll(celery_queues)  # There may be no worker that receives the ticks.
@@ -209,7 +208,7 @@ def start_watching(sender: Any, **_: Any) -> None:
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
     is_starting, check_beat_at = True, time.monotonic() + BEAT_CHECK_SECONDS
     while not shutdown.is_requested():
-        with _log_failure(), connect_for_short_queries():
+        with _log_failure(), connect_for_short_queries(fallback_seconds=PATIENT_FALLBACK_SECONDS):
             if is_starting:
                 _prepare_worker(sources)
                 is_starting = False

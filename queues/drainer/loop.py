@@ -34,7 +34,8 @@ from queues.logs import get_logger
 from queues.perspectives import catch_up
 from queues.store import claims, counters
 from queues.store.workers import RunningMessage
-from queues.workers import circuits, connections, heartbeat, renames
+from queues.workers import circuits, heartbeat, renames
+from queues.workers.connections import count_handler_connections, count_usable_by_one_type
 
 log = get_logger(__name__)
 
@@ -100,21 +101,16 @@ def drain(
 
     def run() -> DrainReport:
         try:
-            threads.connect()
             _prepare(sources)
             with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
                 state = ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog, max_memory_kb)
                 if only:
                     state.queues = [only]
                 return state.run()
-        except Error:
-            threads.disconnect()
-            raise
         finally:
             watchdog.arm_backstop([])
-            threads.close_connection_when_idle()
 
-    return threads.drain_loop.submit(run).result()
+    return threads.call_on_drain_loop(run)
 
 
 def drain_inline(
@@ -301,7 +297,7 @@ class ThreadedDrain(Drain):
         self.threads = threads
         self.on_backlog = on_backlog
         self.max_memory_kb = max_memory_kb
-        self.pool_size = connections.count_handler_connections()
+        self.pool_size = count_handler_connections()
         self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
         self.worker_exited = threading.Event()
         self.isolated_jobs: list[Job] = []
@@ -329,10 +325,11 @@ class ThreadedDrain(Drain):
     def is_stopping(self) -> bool:
         return self.error is not None or self.should_stop()
 
-    def exceeds_memory_limit(self) -> bool:
-        """Return True if the drain must end so that Celery can replace the process. Uses Celery's own measure."""
+    def must_replace_process(self) -> bool:
+        """Return True if the process exceeds its memory limit, as Celery measures it, so that the drain must end."""
         # Even a new process can exceed the limit. Like a Celery task, the first job runs regardless.
-        if not self.max_memory_kb or not self.report.by_source:
+        has_finished_a_job = bool(self.report.by_source)
+        if not self.max_memory_kb or not has_finished_a_job:
             return False
         return bool(mem_rss() > self.max_memory_kb)
 
@@ -341,7 +338,7 @@ class ThreadedDrain(Drain):
         if self.is_stopping():
             return True
         # A job that runs alone starts after all others, so the memory limit could prevent it in every drain.
-        return self.exceeds_memory_limit() and not job.run_alone and not job.claim.lane.sends_alerts
+        return self.must_replace_process() and not job.run_alone and not job.claim.lane.sends_alerts
 
     def run(self) -> DrainReport:
         # A wake-up is for the first source. Start on it before spending time on the others.
@@ -378,7 +375,7 @@ class ThreadedDrain(Drain):
         self.collect()
 
         is_idle = not self.claims and not self.worker_count
-        if is_idle and (self.is_stopping() or self.exceeds_memory_limit() or time.monotonic() >= self.ends_at):
+        if is_idle and (self.is_stopping() or self.must_replace_process() or time.monotonic() >= self.ends_at):
             self.report.more = True
             return False
         self.poll_queues(is_idle=is_idle)
@@ -470,7 +467,7 @@ class ThreadedDrain(Drain):
 
         Above the memory limit, any handler could be the one that leaks, so only alerts are still sent.
         """
-        if self.exceeds_memory_limit() and not lane.sends_alerts:
+        if self.must_replace_process() and not lane.sends_alerts:
             return False
         if time.monotonic() < self.ends_at and not self.isolated_jobs and not self.overdue_counts:
             return True
@@ -485,7 +482,7 @@ class ThreadedDrain(Drain):
         available = lane.concurrency - len(lane.workers)
         if lane.is_atomic:
             in_use = sum(len(other.workers) for other in self.lanes.values() if other.is_atomic)
-            usable = connections.count_usable_by_one_type(self.pool_size - in_use, is_running=bool(lane.workers))
+            usable = count_usable_by_one_type(self.pool_size - in_use, is_running=bool(lane.workers))
             available = min(available, usable)
         if lane.queue.source == OUTBOX and not lane.sends_alerts:
             publishing = sum(len(other.workers) for other in self.lanes.values() if other.queue.source == OUTBOX)

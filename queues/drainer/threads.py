@@ -7,10 +7,11 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from typing import TypeVar
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connection, connections
+from django.db import Error, connection, connections
 from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
@@ -18,6 +19,8 @@ from queues.db import use_unpooled_connection
 from queues.drainer import database
 from queues.drainer.fairness import RecentUsage
 from queues.workers.connections import IDLE_SECONDS
+
+T = TypeVar("T")
 
 
 class Threads:
@@ -67,6 +70,21 @@ class Threads:
         responded = threading.Event()
         self._event_loop.call_soon_threadsafe(responded.set)
         return not responded.wait(1)
+
+    def call_on_drain_loop(self, function: Callable[[], T]) -> T:
+        """Call a function on the drain loop's thread and connection, after any running drain, and return its result."""
+
+        def call() -> T:
+            try:
+                self.connect()
+                return function()
+            except Error:
+                self.disconnect()
+                raise
+            finally:
+                self.close_connection_when_idle()
+
+        return self.drain_loop.submit(call).result()
 
     def connect(self) -> None:
         """Give the drain loop's thread a working connection. Raises django.db.Error if that fails."""

@@ -25,7 +25,12 @@ from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
 from queues.workers import schedule, wakeups
-from queues.workers.connections import NoFreeConnection, connect_for_periodic_work, connect_for_short_queries
+from queues.workers.connections import (
+    MAX_RUN_SECONDS,
+    NoFreeConnection,
+    connect_for_periodic_work,
+    connect_for_short_queries,
+)
 
 log = get_logger(__name__)
 
@@ -40,13 +45,9 @@ BEAT_PATIENCE = timedelta(minutes=2)
 STAND_IN_GRACE = timedelta(minutes=1)
 """Beat counts as stopped once they have done so for this long. After an outage, it may reconnect later than they do."""
 LEASE = timedelta(seconds=15)
-MAX_RUN_SECONDS = 600
-"""After this time a run counts as hanging. Its lease is no longer renewed, so another process can take over."""
 MAX_INTERRUPTIONS = 2
 """Work that was interrupted this often in a row may be killing its process, and no longer runs beside handlers."""
 MAX_ERROR_LENGTH = 1_000
-CONNECTION_WAIT_SECONDS = 0.25
-"""Long enough for the work that has just ended to close its connection."""
 
 
 class NothingDone(Exception):
@@ -203,7 +204,7 @@ def run_due(
 ) -> Runs:
     """Find the work that is due, and start it. See `find_due` and `start_runs` for the arguments."""
     states = find_due(celery_queues, beside_handlers=beside_handlers, everything=everything)
-    return start_runs(states, everything=everything, patience=patience)
+    return start_runs(states, ignore_connection_limit=everything, patience=patience)
 
 
 def find_due(
@@ -241,21 +242,21 @@ def _get_start_of_wait(state: WorkState) -> datetime:
     return state.due_at or state.now
 
 
-def start_runs(states: Sequence[WorkState], *, everything: bool = False, patience: float = 1) -> Runs:
+def start_runs(states: Sequence[WorkState], *, ignore_connection_limit: bool = False, patience: float = 1) -> Runs:
     """Run work in order, on another thread. Inside a transaction, it runs on this thread.
 
     Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread. If
     the process has no connection for that thread, the rest stays due, for the next poll or for another process.
 
     Args:
-        everything: Leave no work for later, even if that takes more connections than a worker may use.
+        ignore_connection_limit: Leave no work for later. This is for a command, which has no next poll.
     """
     runs: Runs = {state.work.name: Future() for state in states}
     waiting = deque(states)
     if connection.in_atomic_block:
         _run_each(waiting, runs)
         return runs
-    run_waiting = _run_each if everything else _run_within_connection_limit
+    run_waiting = _run_each if ignore_connection_limit else _run_within_connection_limit
     has_thread = False
     for run in runs.values():
         if not has_thread:
@@ -310,7 +311,7 @@ def get_unfinished(max_age_seconds: float) -> list[Future[str | None]]:
 
 def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
     """Run the waiting work. If slow work occupies the connections for that, run only the urgent work."""
-    with suppress(NoFreeConnection), connect_for_periodic_work(wait_seconds=CONNECTION_WAIT_SECONDS):
+    with suppress(NoFreeConnection), connect_for_periodic_work():
         _run_each(waiting, runs)
 
     urgent: deque[WorkState] = deque()
@@ -322,7 +323,7 @@ def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
     if urgent:
         with suppress(NoFreeConnection), connect_for_short_queries():
             _run_each(urgent, runs)
-    for state in urgent:
+    for state in urgent:  # Only work that found no connection remains.
         runs[state.work.name].set_result(None)
 
 

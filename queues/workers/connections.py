@@ -16,9 +16,8 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
-from itertools import cycle
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from django.core.signals import setting_changed
@@ -27,16 +26,25 @@ from django.dispatch import receiver
 
 from queues.conf import conf
 from queues.db import use_unpooled_connection
+from queues.logs import get_logger
+
+log = get_logger(__name__)
 
 IDLE_SECONDS = 25
 """The time within which the drain loop and the handlers' pool close the connections that they no longer use."""
 FALLBACK_SECONDS = 3
-"""How long a thread waits for its usual connection, before it tries one that is reserved for another purpose."""
+"""How long short queries wait for their connection, before they try one of periodic work."""
+PATIENT_FALLBACK_SECONDS = 15
+"""The same for Celery's main process. It should need only one connection, even while it imports failures."""
 MAX_WAIT_SECONDS = 30
+HANDOVER_SECONDS = 0.25
+"""How long periodic work waits for a connection. That is enough for work that has just ended to close its own."""
+MAX_RUN_SECONDS = 600
+"""After this time, periodic work counts as hanging. It loses its connection, and its lease is no longer renewed."""
 CLOSE_SECONDS = 1
 """The longest wait for the server to end a session."""
-LOW_LIMIT = 8
-"""If MAX_CONNECTIONS is lower than this, handlers get the second connection of periodic work."""
+LOW_LIMIT = 7
+"""Up to this value of MAX_CONNECTIONS, handlers get the second connection of periodic work."""
 PSYCOPG_POOL_SIZE = 4
 """The size of a pool whose options give none."""
 
@@ -47,7 +55,7 @@ class NoFreeConnection(OperationalError):
 
 def count_periodic_connections() -> int:
     """Return how many pieces of periodic work a process can run at once."""
-    return 1 if conf().max_connections < LOW_LIMIT else 2
+    return 1 if conf().max_connections <= LOW_LIMIT else 2
 
 
 def count_reserved_connections() -> int:
@@ -81,26 +89,66 @@ def count_usable_by_one_type(free: int, *, is_running: bool) -> int:
     return max(free - 1, 0)
 
 
-def connect_for_short_queries() -> AbstractContextManager[None]:
+@contextmanager
+def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> Iterator[None]:
     """Run a block on the connection for short queries.
 
-    A query that waits for a lock must not stop the heartbeats. So if that connection stays occupied, the block takes a
-    free connection of periodic work instead.
+    A query that waits for a lock must not stop the heartbeats. So if that connection stays occupied for
+    `fallback_seconds`, the block takes a free connection of periodic work instead.
 
     Raises:
-        NoFreeConnection: No connection became free within MAX_WAIT_SECONDS.
+        NoFreeConnection: No connection became free within about MAX_WAIT_SECONDS.
     """
-    slots = _get_slots()
-    return _connect([slots.short_queries, slots.periodic_work], MAX_WAIT_SECONDS)
+    if _is_in_transaction():
+        yield
+        return
+    semaphore = _acquire_for_short_queries(fallback_seconds)
+    try:
+        with _use_new_connection():
+            yield
+    finally:
+        semaphore.release()
 
 
-def connect_for_periodic_work(*, wait_seconds: float) -> AbstractContextManager[None]:
+@contextmanager
+def connect_for_periodic_work() -> Iterator[None]:
     """Run a block on a connection for periodic work.
 
+    Python cannot stop a thread. If the block is still running after MAX_RUN_SECONDS, its connection is therefore cut,
+    so that other work can open one.
+
     Raises:
-        NoFreeConnection: No connection became free within `wait_seconds`.
+        NoFreeConnection: Other periodic work is using all of these connections.
     """
-    return _connect([_get_slots().periodic_work], wait_seconds)
+    if _is_in_transaction():
+        yield
+        return
+    semaphore = _get_slots().periodic_work
+    if not semaphore.acquire(timeout=HANDOVER_SECONDS):
+        raise NoFreeConnection("Periodic work is using all of its database connections in this process.")
+    has_released = threading.Lock()
+
+    def release_once() -> None:
+        if has_released.acquire(blocking=False):
+            semaphore.release()
+
+    def cut_connection(connection: Any) -> None:
+        log.error("periodic_work_hangs", seconds=MAX_RUN_SECONDS)
+        with suppress(OSError), _duplicate_socket(connection) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
+        release_once()
+
+    try:
+        with _use_new_connection() as connection:
+            timer = threading.Timer(MAX_RUN_SECONDS, cut_connection, [connection])
+            timer.daemon = True
+            timer.start()
+            try:
+                yield
+            finally:
+                timer.cancel()
+    finally:
+        release_once()
 
 
 class _Slots:
@@ -125,34 +173,32 @@ def _reset_slots(*, setting: str, **_: Any) -> None:
         _slots_by_process.clear()
 
 
+def _is_in_transaction() -> bool:
+    """Return True if the caller, usually a test, must keep its connection, because no other would see its changes."""
+    return connections[DEFAULT_DB_ALIAS].in_atomic_block
+
+
+def _acquire_for_short_queries(fallback_seconds: float) -> threading.Semaphore:
+    slots = _get_slots()
+    deadline = time.monotonic() + MAX_WAIT_SECONDS
+    while time.monotonic() < deadline:
+        if slots.short_queries.acquire(timeout=fallback_seconds):
+            return slots.short_queries
+        if slots.periodic_work.acquire(blocking=False):
+            return slots.periodic_work
+    raise NoFreeConnection(f"No database connection of this process became free within {MAX_WAIT_SECONDS} seconds.")
+
+
 @contextmanager
-def _connect(semaphores: Sequence[threading.Semaphore], wait_seconds: float) -> Iterator[None]:
+def _use_new_connection() -> Iterator[Any]:
     """Replace the thread's default connection during a block. The new one is opened by the block's first query."""
     previous = connections[DEFAULT_DB_ALIAS]
-    if previous.in_atomic_block:  # The caller, usually a test, has changes that another connection would not see.
-        yield
-        return
-    semaphore = _acquire_any(semaphores, wait_seconds)
+    connection = use_unpooled_connection()
     try:
-        connection = use_unpooled_connection()
-        try:
-            yield
-        finally:
-            _close_and_wait(connection)
+        yield connection
     finally:
         connections[DEFAULT_DB_ALIAS] = previous
-        semaphore.release()
-
-
-def _acquire_any(semaphores: Sequence[threading.Semaphore], wait_seconds: float) -> threading.Semaphore:
-    """Wait for each semaphore in turn, and return the one that was acquired."""
-    deadline = time.monotonic() + wait_seconds
-    for semaphore in cycle(semaphores):
-        if semaphore.acquire(timeout=min(wait_seconds, FALLBACK_SECONDS)):
-            return semaphore
-        if time.monotonic() >= deadline:
-            break
-    raise NoFreeConnection(f"No database connection of this process became free within {wait_seconds:g} seconds.")
+        _close_and_wait(connection)
 
 
 def _close_and_wait(connection: Any) -> None:
@@ -160,13 +206,17 @@ def _close_and_wait(connection: Any) -> None:
 
     Until then, the session still counts towards the server's limits, and the next connection could be one too many.
     """
-    session = connection.connection
-    try:
-        if session is not None and not session.closed:
-            with suppress(OSError), socket.socket(fileno=os.dup(session.fileno())) as duplicate:
-                session.close()
-                duplicate.settimeout(CLOSE_SECONDS)
-                while duplicate.recv(1024):  # With TLS, the server first sends a closing message.
-                    pass
-    finally:
+    with suppress(OSError), _duplicate_socket(connection) as duplicate:
         connection.close()
+        duplicate.settimeout(CLOSE_SECONDS)
+        while duplicate.recv(1024):  # With TLS, the server first sends a closing message.
+            pass
+    connection.close()
+
+
+def _duplicate_socket(connection: Any) -> socket.socket:
+    """Return a second handle on the socket of a Django connection. Raises OSError if the connection is not open."""
+    session = connection.connection
+    if session is None or session.closed:
+        raise ConnectionError("The connection is not open.")
+    return socket.socket(fileno=os.dup(session.fileno()))

@@ -12,6 +12,7 @@ from deadletters.recovery import restores
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.letters import search
 from queues.upkeep import periodic
+from queues.workers.connections import MAX_RUN_SECONDS
 
 
 def register(subparsers: Any) -> None:
@@ -85,10 +86,10 @@ def handle_run_scheduled(context: Context) -> int:
         log.authorize(context.user, permission)
     periodic.wait_for_takeover()
     runs = periodic.run_due(everything=True, patience=periodic.get_patience())
-    wait(runs.values(), timeout=periodic.MAX_RUN_SECONDS)
+    wait(runs.values(), timeout=MAX_RUN_SECONDS)
     exit_code = SUCCESS
     for name, run in runs.items():
-        error = run.result() if run.done() else f"Not finished after {periodic.MAX_RUN_SECONDS} seconds."
+        error = run.result() if run.done() else f"Not finished after {MAX_RUN_SECONDS} seconds."
         if error is not None:
             result = {"task": name, "success": not error, "error": error or None}
             context.write_result(result, f"{name}  {error or 'done'}")

@@ -1,11 +1,12 @@
 """The connections that a worker process reserves for short queries and for periodic work."""
 
 import pytest
-from django.db import connection
+from django.db import OperationalError, connection
 
 from queues.db import execute, fetch_value
 from queues.workers import connections
 from queues.workers.connections import NoFreeConnection, connect_for_periodic_work, connect_for_short_queries
+from tests.support.workers import eventually
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -26,19 +27,41 @@ def test_session_has_ended_on_the_server_when_the_block_ends(monkeypatch):
 def test_short_queries_fall_back_to_a_free_connection_but_not_beyond_the_limit(configure, monkeypatch):
     configure(MAX_CONNECTIONS=4)
     monkeypatch.setattr(connections, "MAX_WAIT_SECONDS", 0.5)
-    monkeypatch.setattr(connections, "FALLBACK_SECONDS", 0.001)
 
-    with connect_for_short_queries(), connect_for_short_queries():
+    with connect_for_short_queries(), connect_for_short_queries(fallback_seconds=0.01):
         assert fetch_value("SELECT 1") == 1
-        with pytest.raises(NoFreeConnection), connect_for_short_queries():
+        with pytest.raises(NoFreeConnection), connect_for_short_queries(fallback_seconds=0.01):
             pass
 
 
 def test_lost_connection_can_be_used_again(configure):
     configure(MAX_CONNECTIONS=4)
-    with pytest.raises(connection.Database.OperationalError), connect_for_periodic_work(wait_seconds=0):  # noqa: PT012
+    with pytest.raises(connection.Database.OperationalError), connect_for_periodic_work():  # noqa: PT012
         connection.ensure_connection()
         connection.connection.execute("SELECT pg_terminate_backend(pg_backend_pid())")
 
-    with connect_for_periodic_work(wait_seconds=0):
+    with connect_for_periodic_work():
         assert fetch_value("SELECT 1") == 1
+
+
+def can_start_periodic_work():
+    try:
+        with connect_for_periodic_work():
+            return True
+    except NoFreeConnection:
+        return False
+
+
+def test_hanging_work_loses_its_connection_to_other_work(configure, monkeypatch):
+    configure(MAX_CONNECTIONS=4)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(connections, "MAX_RUN_SECONDS", 2)
+        with connect_for_periodic_work():
+            connection.ensure_connection()
+            eventually(can_start_periodic_work, "other work gets a connection")
+            with pytest.raises(OperationalError):
+                fetch_value("SELECT 1")
+
+    with connect_for_periodic_work():
+        assert not can_start_periodic_work()
