@@ -15,7 +15,7 @@ from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import handles, on_dead_letter, projects, rename_type
 
 if TYPE_CHECKING:
-    from queues.inbox import Receipt, asend, send, send_many
+    from queues.inbox import Receipt, asend, cancel, send, send_many
     from queues.outbox import apublish, publish
     from queues.perspectives import Appended, EventStream, append_event, read_stream
 
@@ -26,6 +26,7 @@ _MODULE_BY_NAME = {
     "append_event": "queues.perspectives",
     "apublish": "queues.outbox",
     "asend": "queues.inbox",
+    "cancel": "queues.inbox",
     "publish": "queues.outbox",
     "read_stream": "queues.perspectives",
     "send": "queues.inbox",
@@ -52,6 +53,7 @@ __all__ = [
     "attribute",
     "attributed",
     "attribution",
+    "cancel",
     "detail",
     "handles",
     "on_dead_letter",

@@ -14,10 +14,11 @@ from deadletters.common.request_ids import is_request_id
 from deadletters.common.text import is_storable_text
 from queues.conf import conf, get_json_encoder
 from queues.core import calling, tracing
-from queues.core.messages import MAX_HEADERS, NewMessage, stream_uuid, validate
+from queues.core.exceptions import InvalidMessage
+from queues.core.messages import MAX_HEADERS, NewMessage, as_uuid, stream_uuid, validate
 from queues.core.sources import INBOX
 from queues.masking.documents import mask
-from queues.store.messages import MessageRow, insert
+from queues.store.messages import MessageRow, delete_unclaimed, insert
 from queues.workers import wakeups
 
 MAX_REQUEST_ID_LENGTH = 500
@@ -106,6 +107,35 @@ def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
         receipts.append(Receipt(message_id=row.message_id, is_new=row.message_id in inserted_ids))
         inserted_ids.discard(row.message_id)  # If an id is repeated, only its first message is new.
     return receipts
+
+
+def cancel(message_id: UUID | str | Receipt) -> bool:
+    """Remove a due or scheduled inbox message, in the current transaction if there is one.
+
+    Once the transaction commits, the handler is never called, the message's stream continues without it, and its ID
+    can be sent again. Until then, workers skip the message, and the later messages of its stream wait.
+
+    Args:
+        message_id: The ID as a UUID or a hyphenated string, or the `Receipt` that `send` has returned.
+
+    Returns:
+        True if the message was removed. False, without any change, if a worker has claimed or attempted it, if an
+        operator has stopped it, if it is a recovery or the call of a dead-letter hook, or if it is not in the inbox.
+
+    Raises:
+        InvalidMessage: The argument is not a message ID.
+        django.db.OperationalError: The transaction uses REPEATABLE READ or SERIALIZABLE, and the message has changed
+            since its snapshot. Retry the transaction, as after any serialization failure.
+    """
+    if isinstance(message_id, Receipt):
+        message_id = message_id.message_id
+    parsed_id = as_uuid(str(message_id))
+    if parsed_id is None:
+        raise InvalidMessage("the id must be a UUID, a UUID as a hyphenated string, or the Receipt from send()")
+    is_cancelled = delete_unclaimed(parsed_id)
+    if is_cancelled:
+        wakeups.wake(INBOX)  # The next message of its stream may be due.
+    return is_cancelled
 
 
 def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:

@@ -34,6 +34,8 @@ class WorkRow(models.Model):
         position: Insertion order, which is also the delivery order within a stream.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
         cycle: The delivery cycle. It starts at 1, and each recovery increments it.
+        instance_id: The process that has claimed the message, and has neither released it nor recorded a result. It
+            outlasts a revoked lease. Only the inbox always sets it for messages that are leased through their stream.
         lease_token: Identifies the claim that currently owns the row.
         max_attempts: Overrides the handler's limit. -1 means unlimited, as it does for `max_delays`.
         dead_letter_id: The letter that this message was recovered from.

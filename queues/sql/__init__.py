@@ -12,6 +12,7 @@ from typing import Any
 
 from django.db.migrations import RunSQL
 
+from queues.core import hooks
 from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.outcomes import FailureReason
 from queues.core.sources import ALL_STREAMS, CATCHING_UP
@@ -32,6 +33,7 @@ FILES = [
     "events.sql",
     "perspectives.sql",
     "controls.sql",
+    "cancel.sql",
     "stats.sql",
     "circuits.sql",
     "polling.sql",
@@ -101,6 +103,7 @@ CONSTANTS = {
     "alert_prefix": f"'{ALERT_PREFIX}'",
     "all_streams": f"'{ALL_STREAMS}'::uuid",
     "catching_up": str(CATCHING_UP),
+    "hook_prefix": f"'{hooks.PREFIX}'",
     # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
     "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
 }

@@ -226,7 +226,9 @@ END $$;
 --
 -- One statement locks the streams and the next reads their messages. With a single snapshot, a message that commits in
 -- between, or one that is recovered with its old position, could be overtaken.
--- Locks: the circuit, then streams. Locked rows are skipped.
+--
+-- Inbox messages can be cancelled, so they are also locked, and marked with p_instance. See queues_cancel.
+-- Locks: the circuit, then streams, then messages. Locked rows are skipped.
 CREATE FUNCTION queues_claim_streams_{{work}}(
     p_queue text, p_lane text, p_instance uuid, p_token uuid, p_limit integer, p_lease interval, p_generation text,
     p_overdue interval, p_per_stream integer
@@ -235,8 +237,10 @@ DECLARE
     v_now timestamptz := clock_timestamp();
     v_limit integer := queues_claim_limit_{{work}}(p_lane, p_limit, p_lease);
     v_absent uuid[] := queues_absent_drainers_{{work}}(p_lease);
+    v_is_cancellable constant boolean := '{{work}}' = 'wh_inbox';
     v_examined integer := 0;
     v_candidates uuid[];
+    v_postponed uuid[];
     v_streams uuid[];
     v_messages uuid[];
     v_expired uuid[];
@@ -260,33 +264,41 @@ BEGIN
         -- A message that cannot run also stops those behind it. Under an expired lease, the message that can have been
         -- running is the first one, even if an operator has stopped it since.
         SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
-               array_agg(m.message_id) FILTER (WHERE s.lease_token IS NOT NULL AND m.number = 1)
-          INTO v_messages, v_streams, v_expired
+               array_agg(m.message_id) FILTER (WHERE s.lease_token IS NOT NULL AND m.number = 1),
+               array_agg(s.stream_id) FILTER (WHERE m.number = 1 AND m.is_ready AND NOT m.can_run)
+          INTO v_messages, v_streams, v_expired, v_postponed
           FROM wh_streams s CROSS JOIN LATERAL (
-               SELECT head.message_id, head.is_stopped, row_number() OVER earlier AS number,
-                      bool_and(head.can_run) OVER earlier AS can_run
+               SELECT head.message_id, head.is_stopped, head.is_ready, row_number() OVER earlier AS number,
+                      bool_and(head.is_ready AND (NOT v_is_cancellable OR EXISTS (
+                          SELECT FROM {{work}} w WHERE w.{{id}} = head.message_id FOR UPDATE SKIP LOCKED
+                      ))) OVER earlier AS can_run
                  FROM (SELECT w.{{id}} AS message_id, w.position, w.scheduled_for >= queues_never() AS is_stopped,
                               {{lane}} = p_lane AND w.scheduled_for <= v_now - p_overdue
-                              AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS can_run
+                              AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS is_ready
                          FROM {{work}} w
                         WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
                           AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
                         ORDER BY w.position
                         LIMIT least(p_per_stream, v_limit / cardinality(v_candidates))) head
                WINDOW earlier AS (ORDER BY head.position)) m
-         WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND (m.can_run OR m.is_stopped);
+         WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND (m.is_ready OR m.is_stopped);
 
         PERFORM queues_count_expired_{{work}}(v_expired);
         PERFORM queues_reschedule_streams_{{work}}(
             p_queue, ARRAY(SELECT unnest(v_candidates) EXCEPT SELECT unnest(v_streams)), p_generation);
+        -- A stream whose first message is locked must not stay ahead of the streams that can run.
+        IF v_postponed IS NOT NULL THEN
+            UPDATE wh_streams s SET due_at = greatest(s.due_at, v_now + interval '1 second')
+             WHERE s.queue = p_queue AND s.stream_id = ANY (v_postponed);
+        END IF;
     END LOOP;
 
     UPDATE wh_streams s SET lease_token = p_token, lease_expiry = v_now + p_lease, instance_id = p_instance
      WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_streams)::uuid[]);
     RETURN QUERY
     SELECT * FROM queues_claimed_{{work}} c WHERE c.message_id = ANY ((SELECT v_messages)::uuid[]) ORDER BY c.position;
-    UPDATE {{work}} w SET started_at = NULL
-     WHERE w.{{id}} = ANY ((SELECT v_messages)::uuid[]) AND w.started_at IS NOT NULL;
+    UPDATE {{work}} w SET started_at = NULL, instance_id = p_instance
+     WHERE w.{{id}} = ANY ((SELECT v_messages)::uuid[]) AND (v_is_cancellable OR w.started_at IS NOT NULL);
 END $$;
 
 -- Returns those of p_messages that are held under the lease, directly or through their stream. Locks nothing.
@@ -315,8 +327,14 @@ END $$;
 -- Locks: streams, then messages.
 CREATE FUNCTION queues_release_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_streams uuid[] := queues_lock_streams_{{work}}(p_queue, p_token, p_streams);
 BEGIN
-    PERFORM queues_reschedule_streams_{{work}}(p_queue, queues_lock_streams_{{work}}(p_queue, p_token, p_streams));
+    PERFORM queues_reschedule_streams_{{work}}(p_queue, v_streams);
+    IF cardinality(v_streams) > 0 AND cardinality(p_messages) > 0 THEN
+        UPDATE {{work}} w SET instance_id = NULL
+         WHERE w.{{id}} = ANY (p_messages) AND w.stream_id = ANY (v_streams) AND w.instance_id IS NOT NULL;
+    END IF;
     UPDATE {{work}} w
        SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
      WHERE w.{{id}} = ANY (p_messages) AND w.lease_token = p_token;

@@ -81,7 +81,8 @@ BEGIN
            failure_reason = CASE WHEN w.suspect THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END,
            started_at = NULL
      WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_started));
-    UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL, lease_token = NULL, lease_expiry = NULL, instance_id = NULL
+    -- The handler may be running, so instance_id stays. It keeps queues_cancel from reporting that the message never ran.
+    UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL, lease_token = NULL, lease_expiry = NULL
      WHERE w.{{id}} = p_message;
     RETURN 'revoked';
 END $$;

@@ -1,4 +1,4 @@
-"""Insert new messages into the inbox and the outbox, in the caller's transaction."""
+"""Insert new messages into the inbox and the outbox, or cancel them, in the caller's transaction."""
 
 import base64
 import json
@@ -13,7 +13,7 @@ from django.db import transaction
 from queues.core.exceptions import InvalidMessage
 from queues.core.messages import MAX_NAME_LENGTH
 from queues.core.registry import registry
-from queues.db import fetch_all
+from queues.db import fetch_all, fetch_value
 
 MAX_INSERT_ATTEMPTS = 5
 
@@ -79,6 +79,11 @@ def insert(rows: Sequence[MessageRow]) -> set[UUID]:
             handler = registry.get(row.message_type)
             records.append({**_serialize(row), "handler_name": handler.name[:MAX_NAME_LENGTH] if handler else ""})
     return _insert(_INSERT_INBOX, records) if records else set()
+
+
+def delete_unclaimed(message_id: UUID) -> bool:
+    """Delete an inbox message and its deduplication ID. Return False if `sql/cancel.sql` does not allow that."""
+    return bool(fetch_value("SELECT queues_cancel(%s)", [message_id]))
 
 
 def insert_outgoing(row: MessageRow, destination: str) -> bool:

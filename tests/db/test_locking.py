@@ -148,7 +148,7 @@ CASES = {
     "remote_bytes": (add_large_remote_recoveries, lambda: claim_remotely(WAITING), [LETTERS, "wh_outbox"]),
     "task_counts": (add_task_counts, lambda: count_tasks(TAKEN), ["deadletters_task_counts"]),
     "messages": (add_messages, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_inbox"]),
-    "streams": (add_streams, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_streams"]),
+    "streams": (add_streams, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_streams", "wh_inbox"]),
     "arrivals": (add_arrivals, call(f"queues_admit_arrivals('wh_inbox', {TAKEN})"), ["wh_arrivals"]),
     "checks": (add_deliveries, lambda: TaskDelivery.objects.filter(source="0").set_missed_checks(1), [DELIVERIES]),
     "destinations": (add_unrouted_letters, refresh_destinations, [LETTERS]),

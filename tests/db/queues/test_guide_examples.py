@@ -225,3 +225,8 @@ def test_perspective_adds_up_the_existing_events(run_examples, example_models):
     testing.drain()
 
     assert example_models["OrderTotal"].objects.get().cents == 5700
+
+
+def test_reminder_is_cancelled(run_examples):
+    assert run_examples("handlers.md", "Cancel")["is_cancelled"]
+    assert not InboxMessage.objects.exists()
