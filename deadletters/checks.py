@@ -1,6 +1,7 @@
 """System checks for the dashboard."""
 
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
@@ -14,7 +15,7 @@ from django.core.checks import CheckMessage, register
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 from django.template import TemplateDoesNotExist, engines
 from django.template.backends.django import DjangoTemplates
-from django.urls import NoReverseMatch, reverse
+from django.urls import NoReverseMatch, URLResolver, get_resolver, reverse
 
 from deadletters.alerts.channels import is_valid_url
 from deadletters.base.display import links
@@ -121,7 +122,7 @@ def check_pages(**_: Any) -> list[CheckMessage]:
     except NoReverseMatch:
         hint = 'Add path("dead-letters/", include("deadletters.urls")) to urlpatterns, outside any namespace.'
         return [checks.Warning("The dashboard's URLs are not included.", hint=hint, id="deadletters.W001")]
-    return [*_check_url_order(), *_check_middleware(), *_check_templates(), *_check_login_url()]
+    return [*_check_url_order(), *_check_middleware(), *_check_templates(), *_check_login_url(), *_check_admin()]
 
 
 @register(checks.Tags.staticfiles, deploy=True)
@@ -188,3 +189,25 @@ def _check_login_url() -> list[CheckMessage]:
     message = f"LOGIN_URL ({settings.LOGIN_URL}) matches no URL pattern, so users cannot sign in to the dashboard."
     hint = "Set it to your login page. If another server or a middleware answers that URL, silence this check."
     return [checks.Warning(message, hint=hint, id="deadletters.W002")]
+
+
+def _check_admin() -> list[CheckMessage]:
+    """Check that one of the project's admin sites has our pages. A project may also choose to have no admin."""
+    url_names = set(_iter_admin_url_names(get_resolver()))
+    if not url_names or "deadletters_alertrule_changelist" in url_names:
+        return []
+    message = "No admin site in the URLconf has Deadletters' pages, so alert rules and legal holds cannot be edited."
+    hint = (
+        "In urls.py, above the line that uses your AdminSite's urls, add "
+        "`from deadletters.admin import register_models; register_models(your_site)`."
+    )
+    return [checks.Warning(message, hint=hint, id="deadletters.W008")]
+
+
+def _iter_admin_url_names(resolver: URLResolver, *, is_in_admin: bool = False) -> Iterator[str | None]:
+    """Yield the URL names of every admin site. `reverse()` would look at only one of several sites."""
+    for pattern in resolver.url_patterns:
+        if isinstance(pattern, URLResolver):
+            yield from _iter_admin_url_names(pattern, is_in_admin=is_in_admin or pattern.app_name == "admin")
+        elif is_in_admin:
+            yield pattern.name

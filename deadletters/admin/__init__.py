@@ -17,18 +17,16 @@ def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]]
     Args:
         site: A project's own site, or the default site.
         base: The `ModelAdmin` class of a theme, from which each page then inherits too. These pages replace any that
-            the site already has for our models.
-
-    Raises:
-        AlreadyRegistered: There is no `base`, and the site already has one of the models.
+            the site already has for our models. Without `base`, the site's existing pages are kept.
     """
-    for label in ("deadletters", "queues"):
-        for model in apps.get_app_config(label).get_models():
-            if not admin.site.is_registered(model):
-                continue
-            model_admin = type(admin.site.get_model_admin(model))
-            if base and not issubclass(model_admin, base):
-                model_admin = type(model_admin.__name__, (model_admin, base), {"__module__": model_admin.__module__})
-            if base and site.is_registered(model):
-                site.unregister(model)
+    models = [*apps.get_app_config("deadletters").get_models(), *apps.get_app_config("queues").get_models()]
+    for model in models:
+        if not admin.site.is_registered(model):
+            continue
+        model_admin = type(admin.site.get_model_admin(model))
+        if base and not issubclass(model_admin, base):
+            model_admin = type(model_admin.__name__, (model_admin, base), {"__module__": model_admin.__module__})
+        if base and site.is_registered(model):
+            site.unregister(model)
+        if not site.is_registered(model):
             site.register(model, model_admin)

@@ -41,8 +41,10 @@ class DestinationMissing(QueuesError):
     """The queue does not exist on the broker."""
 
     def __init__(self, queue: str) -> None:
+        # SimpleQueue declares a durable queue and the binding that marks it on Redis. It consumes nothing by itself.
         super().__init__(
-            f'there is no queue "{queue}" on the broker; check the name, or create it with "queues receive --declare"'
+            f'there is no queue "{queue}" on the broker; check the name, or create the queue in a Python shell: '
+            f"import kombu; kombu.Connection(BROKER_URL).SimpleQueue({queue!r})"
         )
         self.queue = queue
 

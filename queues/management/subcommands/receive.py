@@ -26,7 +26,10 @@ class Command(BaseCommand):
             signal.signal(signal_number, lambda *_: stop.set())
         try:
             counts = receive(queue, url=url, stop=stop, until_empty=until_empty, declare=declare)
-        except (DestinationMissing, ConsumerRejected) as exc:
+        except DestinationMissing as exc:
+            message = f'There is no queue "{queue}" on the broker. Check the name, or add --declare to create it.'
+            raise CommandError(message) from exc
+        except ConsumerRejected as exc:
             raise CommandError(str(exc)) from exc
         for outcome, count in sorted(counts.items()):
             self.stdout.write(f"{outcome}: {count}")

@@ -18,6 +18,7 @@ from django.urls import include, path, re_path
 from django.utils import translation
 from psycopg import IsolationLevel
 
+from deadletters.admin import register_models
 from deadletters.web.common.http import get_login_url, get_parent_page
 from queues.conf import DEFAULT_CELERY_QUEUES, conf
 from queues.core.exceptions import InvalidSetting
@@ -180,6 +181,37 @@ def test_login_url_is_reported_if_nothing_redirects_it(route, settings):
 
     settings.APPEND_SLASH, settings.LOGIN_URL = False, "/en/accounts/login"
     assert get_check_ids() == {"deadletters.W002"}
+
+
+def test_one_admin_site_with_our_pages_is_enough(route):
+    own_site = path("admin/", admin.AdminSite().urls)
+    route(DASHBOARD, LOGIN, *i18n_patterns(own_site))
+    assert get_check_ids() == {"deadletters.W008"}
+
+    second_site = admin.AdminSite(name="second")
+    register_models(second_site)
+    route(DASHBOARD, LOGIN, path("second/", second_site.urls), own_site)
+    assert get_check_ids() == set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("site", ["admin.AdminSite(name='office')", "admin.site"])
+def test_hint_adds_the_alert_rules_to_the_admin_site(host, site):
+    host.append("mysite/settings.py", "INSTALLED_APPS[0] = 'django.contrib.admin.apps.SimpleAdminConfig'")
+    host.append("mysite/urls.py", f"your_site = {site}\n# Remedy\nurlpatterns[-1] = path('office/', your_site.urls)")
+    remedy = host.manage("check").stderr.partition("deadletters.W008")[2].split("`")[1]
+
+    urls = host.directory / "mysite/urls.py"
+    urls.write_text(urls.read_text().replace("# Remedy", remedy))
+
+    assert "deadletters.W008" not in host.manage("check").stderr
+    status = host.evaluate("""
+        from django.contrib.auth.models import User
+        client = sign_in()
+        User.objects.update(is_staff=True)
+        result = client.get("/office/deadletters/alertrule/add/").status_code
+    """)
+    assert status == 200
 
 
 def test_action_finds_its_page_under_a_script_prefix(route, rf):

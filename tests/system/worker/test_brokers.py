@@ -3,6 +3,8 @@
 import json
 import shutil
 import signal
+import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +27,7 @@ from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotRead
 from queues.core.outcomes import FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX
 from queues.inbox import build_row
+from queues.masking.text import mask_text
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
 from queues.receiving import receive
 from queues.store.messages import insert_outgoing
@@ -34,6 +37,8 @@ from queues.workers import circuits
 from tests.support.brokers import build_outgoing, drop_replies
 from tests.support.draining import drain
 from tests.support.editing import edit
+from tests.support.host_project import read_guide_block
+from tests.support.rows import make_messages_due
 from tests.support.workers import eventually
 from tests.system.worker import rabbitmq
 
@@ -152,6 +157,27 @@ def test_message_is_published_as_binary_cloud_event(route):
         "ce-partitionkey": "order-1",
         "trace": "t1",
     }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("advice", ["error", "guide"])
+def test_remedy_for_a_missing_queue_creates_it_without_consuming(shop, broker, settings, advice):
+    route = Route(shop=shop, broker=broker, queue=f"warehouse.{advice}")
+    settings.QUEUES = {**settings.QUEUES, "ROUTES": {route.queue: {"transport": "kombu", "url": broker.url}}}
+    route.publish(1)
+    drain(OUTBOX)
+    if advice == "error":
+        remedy = mask_text(DeliveryLogEntry.objects.get().failure_message).partition("shell: ")[2]
+    else:
+        remedy = read_guide_block("Create a queue", "outbox.md").replace("warehouse.orders", route.queue)
+
+    subprocess.run([sys.executable, "-c", f"BROKER_URL = {broker.url!r}\n{remedy}"], check=True, timeout=60)
+
+    make_messages_due(OUTBOX)
+    drain(OUTBOX)
+    assert not OutboxMessage.objects.exists()
+    assert not InboxMessage.objects.exists()
+    assert len(route.peek()) == 1
 
 
 def test_missing_queue_does_not_affect_next_publish(route):
