@@ -4,22 +4,29 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from difflib import get_close_matches
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from uuid_utils.compat import uuid7
 
 from deadletters.common.request_ids import is_request_id
 from deadletters.common.text import is_storable_text
 from queues.conf import conf, get_json_encoder
-from queues.core import calling, tracing
+from queues.core import calling, hooks, tracing
 from queues.core.exceptions import InvalidMessage
 from queues.core.messages import MAX_HEADERS, NewMessage, as_uuid, stream_uuid, validate
+from queues.core.registry import registry
 from queues.core.sources import INBOX
+from queues.logs import get_logger
 from queues.masking.documents import mask
+from queues.models import ServiceInstance
 from queues.store.messages import MessageRow, delete_unclaimed, insert
 from queues.workers import wakeups
+
+log = get_logger(__name__)
 
 MAX_REQUEST_ID_LENGTH = 500
 # Inheriting stops short of the limits of a receiving inbox and of AMQP, because transports add headers too.
@@ -58,6 +65,8 @@ def send(
     max_delays: int | None = None,
 ) -> Receipt:
     """Store a message in the inbox, in the current transaction if there is one, and wake a drainer on commit.
+
+    With the DEBUG setting, a warning is logged if the type has no handler. The message is stored anyway.
 
     Args:
         message_type: The type that a handler is registered for, up to 500 characters.
@@ -102,11 +111,30 @@ def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
     inserted_ids = insert(rows)
     if inserted_ids:
         wakeups.wake(INBOX)
+    if settings.DEBUG:
+        _warn_about_missing_handlers({row.message_type for row in rows})
     receipts = []
     for row in rows:
         receipts.append(Receipt(message_id=row.message_id, is_new=row.message_id in inserted_ids))
         inserted_ids.discard(row.message_id)  # If an id is repeated, only its first message is new.
     return receipts
+
+
+def _warn_about_missing_handlers(message_types: set[str]) -> None:
+    """Log each type that neither this process nor a live worker handles, with the most similar handled type."""
+    handled_types = set(registry.types())
+    if message_types <= handled_types:
+        return
+    for instance in ServiceInstance.objects.live():  # The handler may be in another project that shares the database.
+        handled_types.update(instance.types)
+
+    candidates = {name.lower(): name for name in handled_types if not name.startswith(hooks.PREFIX)}
+    for message_type in sorted(message_types - handled_types):
+        hint = "Register one with @handles in the handlers.py of an installed app."
+        matches = get_close_matches(message_type.lower(), candidates, n=1)
+        if matches:
+            hint = f"Did you mean {candidates[matches[0]]}?"
+        log.warning("message_type_has_no_handler", message_type=message_type, hint=hint)
 
 
 def cancel(message_id: UUID | str | Receipt) -> bool:

@@ -8,6 +8,7 @@ from decimal import Decimal
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import transaction
+from structlog.testing import capture_logs
 
 from queues import (
     InvalidMessage,
@@ -18,6 +19,7 @@ from queues import (
     asend,
     handles,
     publish,
+    rename_type,
     send,
     send_many,
     testing,
@@ -25,6 +27,7 @@ from queues import (
 from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import OutcomeKind
 from queues.models import InboxMessage, OutboxMessage, StoredEvent
+from tests.support.claims import report_worker
 
 
 @pytest.fixture
@@ -128,3 +131,39 @@ def test_invalid_json_encoder_is_reported(settings, path):
 
     with pytest.raises(InvalidSetting, match="JSON_ENCODER"):
         send("test.A", 1)
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("message_type", "hint"),
+    [("billing.ChargCard", "billing.ChargeCard"), ("BILLING.CHARGECARD", "billing.ChargeCard"), ("xyz", "@handles")],
+)
+def test_type_without_a_handler_is_stored_with_one_warning(settings, handlers, message_type, hint):
+    settings.DEBUG = True
+    handles("billing.ChargeCard")(lambda message: None)
+    handles("billing.RefundCard")(lambda message: None)
+    report_worker("shop", types=[message_type], is_stopped=True)
+
+    with capture_logs() as events:
+        send_many([NewMessage(type=message_type, payload=n) for n in range(2)])
+
+    (event,) = events
+    assert event["log_level"] == "warning"
+    assert hint in event["hint"]
+    assert InboxMessage.objects.count() == 2
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("message_type", "debug"), [("test.A", True), ("test.Former", True), ("test.Remote", True), ("test.Typo", False)]
+)
+def test_no_warning_for_a_handled_type_or_without_debug(settings, handlers, message_type, debug):
+    settings.DEBUG = debug
+    handles("test.A")(lambda message: None)
+    rename_type("test.Former", "test.A")
+    report_worker("billing", types=["test.Remote"])
+
+    with capture_logs() as events:
+        send(message_type, 1)
+
+    assert events == []
