@@ -5,6 +5,7 @@ after the commit. Neither step can change the result.
 """
 
 import logging
+import threading
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -22,13 +23,15 @@ from queues.logs import MAX_VALUE_LENGTH, own_logging
 from queues.masking.text import mask_and_truncate, mask_text
 
 logger = logging.getLogger("queues.failures")
+log_every_traceback = threading.Event()
+"""Set during development. Otherwise a retried failure is logged without its traceback, which is slow to mask."""
 
 _FAILED = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCONFIRMED, OutcomeKind.WORKER_LOST)
 
 
 @dataclass(frozen=True)
 class Report:
-    """A failed attempt and its masked error. Outside tests, only the last attempt of a message has a trace."""
+    """A failed attempt and its masked error. In production, only the last attempt of a message has a trace."""
 
     result: Result
     failure: Failure
@@ -52,7 +55,8 @@ def _mask_failure(result: Result) -> Failure:
     delivery = result.delivery
     default = WORKER_LOST_MESSAGE if result.kind is OutcomeKind.WORKER_LOST else "No error was recorded."
     failure = result.failure or Failure(message=default)
-    texts = [failure.message, failure.trace if result.cause or failure_observer.get() else ""]
+    needs_trace = result.cause or failure_observer.get() or log_every_traceback.is_set()
+    texts = [failure.message, failure.trace if needs_trace else ""]
     try:
         if result.failure and delivery.may_have_secrets and (store := dead_letter_store()):
             errors = [(delivery.row.message_id, text) for text in texts]
@@ -88,7 +92,8 @@ def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> Non
 
     if result.cause is None:
         template = "%s failed attempt %d (message %s): %s"
-        logger.warning(template, title, attempt, fields["message_id"], failure.message, extra=extra)
+        error = failure.text if log_every_traceback.is_set() else failure.message
+        logger.warning(template, title, attempt, fields["message_id"], error, extra=extra)
         return
     if scopes:
         sentry.drop_log_events(scopes)

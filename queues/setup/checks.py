@@ -265,7 +265,7 @@ def check_celery(**_: Any) -> list[CheckMessage]:
         message = "Celery has no broker URL, so new messages cannot wake a worker."
         hint = (
             "Set CELERY_BROKER_URL, and import your Celery app in the project's __init__.py. "
-            "If you use `manage.py queues drain` instead of Celery, silence this check."
+            "If you use `manage.py queues dev` or `queues drain` instead of Celery, silence this check."
         )
         messages.append(checks.Warning(message, hint=hint, id="queues.W005"))
     serializer = celery.task_serializer

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from celery import current_app
+from django.conf import settings
 from django.db import transaction
 
 from queues.conf import conf
@@ -89,6 +90,11 @@ def suppressed() -> Iterator[None]:
         _is_suppressed.reset(token)
 
 
+def disable() -> None:
+    """Drop all further wake-ups of this process, which finds its work by polling and may have no broker."""
+    _publisher.suspend(math.inf)
+
+
 def flush(timeout: float = 1) -> bool:
     """Publish all scheduled wake-ups now. Return False if that takes more than `timeout` seconds.
 
@@ -107,7 +113,9 @@ def _publish(send_task: Callable[..., object], wakeup: Wakeup) -> bool:
             retry=False,
         )
     except Exception as error:  # Each broker client has its own exception classes.
-        log.warning("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=str(error))
+        # A missing broker is normal in development, where `queues dev` polls for the work.
+        write = log.debug if settings.DEBUG else log.warning
+        write("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=str(error))
         return False
     return True
 
@@ -140,6 +148,11 @@ class _Publisher:
             self._due_at[wakeup] = max(now + wakeup.delay_seconds, self._debounced_until.get(wakeup, now))
             self._condition.notify_all()
 
+    def suspend(self, seconds: float) -> None:
+        with self._condition:
+            self._suspended_until = max(self._suspended_until, time.monotonic() + seconds)
+            self._due_at.clear()
+
     def flush(self, timeout: float) -> bool:
         with self._condition:
             self._due_at = dict.fromkeys(self._due_at, time.monotonic())
@@ -150,9 +163,7 @@ class _Publisher:
         while wakeup := self._wait_for_next():
             if not _publish(send_task, wakeup):
                 # Leave an unreachable broker alone until the next poll, which replaces the dropped wake-ups.
-                with self._condition:
-                    self._suspended_until = time.monotonic() + conf().poll_interval_seconds
-                    self._due_at.clear()
+                self.suspend(conf().poll_interval_seconds)
 
     def _wait_for_next(self) -> Wakeup | None:
         """Return the next wake-up once it is due, or None if there is none and the thread must exit."""

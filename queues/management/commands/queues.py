@@ -4,9 +4,10 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandParser
 
-from queues.management.subcommands import drain, rebuild, receive, send, stats
+from queues.management.subcommands import dev, drain, rebuild, receive, send, stats
 
 SUBCOMMANDS: dict[str, type[BaseCommand]] = {
+    "dev": dev.Command,
     "drain": drain.Command,
     "send": send.Command,
     "receive": receive.Command,
@@ -22,6 +23,11 @@ class Command(BaseCommand):
         subparsers = parser.add_subparsers(dest="subcommand", required=True)
         for name, command in SUBCOMMANDS.items():
             command().add_arguments(subparsers.add_parser(name, help=command.help, description=command.help))
+
+    def execute(self, *args: Any, **options: Any) -> str | None:
+        if options["subcommand"] == "dev":  # It runs the checks after each reload, and outlives their errors.
+            options["skip_checks"] = True
+        return super().execute(*args, **options)
 
     def handle(self, *args: Any, **options: Any) -> None:
         command = SUBCOMMANDS[options["subcommand"]]()

@@ -4,6 +4,7 @@ import signal
 import threading
 from argparse import ArgumentParser
 from collections import Counter
+from collections.abc import Sequence
 from typing import Any
 
 from django.core.management.base import BaseCommand
@@ -38,7 +39,6 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         sources = [source for source, name in SHORT_NAMES.items() if options["source"] in ("all", name)]
-        counts: dict[str, Counter[OutcomeKind]] = {source: Counter() for source in sources}
         stop = threading.Event()
 
         def request_stop(*_: object) -> None:
@@ -47,35 +47,11 @@ class Command(BaseCommand):
                 signal.signal(number, signal.SIG_DFL)
 
         previous_handlers = {number: signal.signal(number, request_stop) for number in STOP_SIGNALS}
-        has_partitions = False
-        retry_seconds = 1
         try:
-            while not stop.is_set():
-                try:
-                    if not has_partitions:
-                        partitions.create_upcoming(conf().delivery_log_months_ahead)
-                        capacity.log_warnings(sources)
-                        has_partitions = True
-                        connection.close()  # The drainer's threads have their own connections.
-                    report = drain(*sources, should_stop=stop.is_set)
-                except Error as error:
-                    if options["until_empty"]:
-                        raise
-                    connection.close()
-                    log.warning("database_unavailable", retry_seconds=retry_seconds, error=str(error))
-                    stop.wait(retry_seconds)
-                    retry_seconds = min(2 * retry_seconds, MAX_RECONNECT_SECONDS)
-                    continue
-                retry_seconds = 1
-                for source in sources:
-                    counts[source] += report.by_source[source]
-                if options["until_empty"]:
-                    break
-                stop.wait(conf().poll_interval_seconds)
+            counts = drain_until_stopped(
+                sources, stop, poll_seconds=conf().poll_interval_seconds, until_empty=options["until_empty"]
+            )
         finally:
-            heartbeat.report_exit()
-            close_threads()
-            close_all()
             for number, handler in previous_handlers.items():
                 signal.signal(number, handler)
 
@@ -88,3 +64,43 @@ class Command(BaseCommand):
             if details:
                 line += f" ({details})"
             self.stdout.write(line)
+
+
+def drain_until_stopped(
+    sources: Sequence[str], stop: threading.Event, *, poll_seconds: float, until_empty: bool = False
+) -> dict[str, Counter[OutcomeKind]]:
+    """Drain the sources every `poll_seconds`, waiting out database outages. Return the outcomes by source.
+
+    With `until_empty`, return after the first drain, and raise any database error.
+    """
+    counts: dict[str, Counter[OutcomeKind]] = {source: Counter() for source in sources}
+    is_prepared = False
+    retry_seconds = 1
+    try:
+        while not stop.is_set():
+            try:
+                if not is_prepared:
+                    partitions.create_upcoming(conf().delivery_log_months_ahead)
+                    capacity.log_warnings(sources)
+                    is_prepared = True
+                    connection.close()  # The drainer's threads have their own connections.
+                report = drain(*sources, should_stop=stop.is_set)
+            except Error as error:
+                if until_empty:
+                    raise
+                connection.close()
+                log.warning("database_unavailable", retry_seconds=retry_seconds, error=str(error))
+                stop.wait(retry_seconds)
+                retry_seconds = min(2 * retry_seconds, MAX_RECONNECT_SECONDS)
+                continue
+            retry_seconds = 1
+            for source in sources:
+                counts[source] += report.by_source[source]
+            if until_empty:
+                break
+            stop.wait(poll_seconds)
+    finally:
+        heartbeat.report_exit()
+        close_threads()
+        close_all()
+    return counts

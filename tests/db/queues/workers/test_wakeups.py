@@ -6,6 +6,7 @@ from queue import SimpleQueue
 import pytest
 from django.db import transaction
 from kombu.exceptions import OperationalError
+from structlog.testing import capture_logs
 
 from queues import send
 from queues.core.sources import INBOX, OUTBOX
@@ -122,6 +123,20 @@ def test_send_returns_while_the_broker_hangs(monkeypatch):
     send_returned.set()
 
     assert results.get(timeout=TIMEOUT) is True
+
+
+@pytest.mark.parametrize("debug", [False, True])
+def test_unreachable_broker_is_a_warning_only_in_production(settings, monkeypatch, debug):
+    def refuse(app, name, **options):
+        raise OperationalError("connection refused")
+
+    settings.DEBUG = debug
+    monkeypatch.setattr("celery.Celery.send_task", refuse)
+    with capture_logs() as events:
+        wakeups.send(wakeups.DRAIN_WAKEUPS["wh_inbox"])
+        assert wakeups.flush(TIMEOUT)
+
+    assert any(event["log_level"] == "warning" for event in events) is not debug
 
 
 def test_unreachable_broker_is_not_retried_before_the_next_poll(configure, monkeypatch):

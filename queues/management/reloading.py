@@ -1,0 +1,145 @@
+"""Run a management command in a child process, and restart that process when the code changes.
+
+Django's `run_with_reloader()` watches the files from inside the child, which suits only `runserver`. It exits in the
+middle of a handler, overlooks new files, and ends for good if another command meets a syntax error in `django.setup()`.
+Here the parent uses Django's `StatReloader` to watch the files, and asks the child to stop.
+
+The two processes share a socket. The child sends a byte when it has started, and stops if the parent's end closes.
+"""
+
+import os
+import select
+import signal
+import site
+import socket
+import subprocess
+import sysconfig
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from django.apps import apps
+from django.utils import autoreload
+
+SOCKET_OPTION = "--parent-socket"
+NOTICE_SECONDS = 2
+"""If the child takes longer than this to stop, the developer is told why."""
+
+
+class ProjectReloader(autoreload.StatReloader):
+    """Also watches the project's modules that this process has not imported, such as a new `handlers.py`."""
+
+    def watched_files(self, include_globs: bool = True) -> Iterator[Path]:
+        for path in (*super().watched_files(include_globs), *_iter_project_modules()):
+            if not path.name.startswith(".") and not path.is_dir():  # An editor's swap file also changes its directory.
+                yield path
+
+
+def _iter_project_modules() -> Iterator[Path]:
+    """Yield the Python files in the apps and on the import path, except for installed libraries."""
+    libraries = [sysconfig.get_path("stdlib"), site.getusersitepackages(), *site.getsitepackages()]
+    app_directories = [Path(app.path).resolve() for app in apps.get_app_configs()]
+    for root in {*autoreload.sys_path_directories(), *app_directories}:
+        if any(root.is_relative_to(Path(library).resolve()) for library in libraries):
+            continue
+        for directory, subdirectories, names in os.walk(root):
+            modules = [Path(directory, name) for name in names if name.endswith(".py")]
+            if not modules and Path(directory) != root:
+                subdirectories.clear()  # This leaves out virtual environments, uploads and node_modules.
+            yield from modules
+
+
+class Supervisor:
+    """The parent process. `write` prints a line for the developer."""
+
+    def __init__(self, write: Callable[[str], object]) -> None:
+        self.write = write
+        self.reloader = ProjectReloader()
+        self.modified_times: dict[Path, float] = {}
+        self.child: subprocess.Popen[bytes] | None = None
+        self.is_stopping = False
+
+    def run(self) -> None:
+        """Keep a child running until SIGINT or SIGTERM."""
+        signal.signal(signal.SIGINT, self.handle_signal)
+        signal.signal(signal.SIGTERM, self.handle_signal)
+        autoreload.autoreload_started.send(sender=self.reloader)  # Adds the templates and translations.
+        while not self.is_stopping:
+            self.modified_times = dict(self.reloader.snapshot_files())
+            if not self.run_child():
+                self.write("The worker cannot run. Fix the error above, and save a file to try again.")
+                while not self.is_stopping and not self.report_change():
+                    time.sleep(self.reloader.SLEEP_TIME)
+
+    def handle_signal(self, *_: object) -> None:
+        if self.child and self.is_stopping:
+            self.child.kill()
+        elif self.child:
+            self.child.terminate()
+        self.is_stopping = True
+
+    def run_child(self) -> bool:
+        """Run one child until it exits. Return False if another would fail in the same way."""
+        own_end, child_end = socket.socketpair()
+        with own_end, child_end:
+            arguments = [*autoreload.get_child_arguments(), f"{SOCKET_OPTION}={child_end.fileno()}"]
+            self.child = child = subprocess.Popen(arguments, pass_fds=[child_end.fileno()])
+            while child.poll() is None:
+                if self.is_stopping or self.report_change():
+                    self.stop_child(child)
+                    return True
+                with suppress(subprocess.TimeoutExpired):
+                    child.wait(self.reloader.SLEEP_TIME)
+            has_started = bool(select.select([own_end], [], [], 0)[0])
+
+        autoreload.ensure_echo_on()  # A debugger may have turned it off.
+        if self.is_stopping:
+            return True
+        if not has_started or child.returncode == os.EX_SOFTWARE:
+            return False
+        # A handler was stuck or has crashed. That uses an attempt, so its message cannot cause restarts for ever.
+        self.write(f"The worker has exited with status {child.returncode}. Restarting.")
+        return True
+
+    def stop_child(self, child: subprocess.Popen[bytes]) -> None:
+        """Wait for the running handlers, whose time limits bound the wait. Killing them would use their attempts."""
+        child.terminate()
+        try:
+            child.wait(NOTICE_SECONDS)
+        except subprocess.TimeoutExpired:
+            self.write("Waiting for running handlers to finish. Press Ctrl-C twice to quit without waiting.")
+            child.wait()
+        autoreload.ensure_echo_on()
+
+    def report_change(self) -> bool:
+        """Return True, and name the file, if one was added, edited or deleted since the child was started."""
+        changes = set(self.reloader.snapshot_files()) ^ set(self.modified_times.items())
+        if changes:
+            path, _modified_time = min(changes)
+            self.write(f"{path} changed, reloading.")
+        return bool(changes)
+
+
+def connect_to_parent(descriptor: int) -> threading.Event:
+    """Tell the parent that this child has started. Return an event that is set when the child must stop."""
+    stop = threading.Event()
+    parent = socket.socket(fileno=descriptor)
+
+    def stop_with_parent() -> None:
+        with suppress(OSError):
+            parent.recv(1)
+        stop.set()
+
+    def handle_signal(*_: object) -> None:
+        # Ctrl-C reaches the child twice: from the terminal and from the parent. `stop.set()` takes a lock, so it would
+        # deadlock in a nested signal handler. This wakes the thread instead.
+        with suppress(OSError):
+            parent.shutdown(socket.SHUT_RD)
+
+    signal.signal(signal.SIGINT, handle_signal)
+    signal.signal(signal.SIGTERM, handle_signal)
+    parent.sendall(b"1")
+    threading.Thread(target=stop_with_parent, name="queues-parent", daemon=True).start()
+    return stop

@@ -1,0 +1,104 @@
+"""`manage.py queues dev`: do the work of Celery's workers and beat during development, without a broker."""
+
+import logging
+import os
+import sys
+import threading
+from argparse import SUPPRESS, ArgumentParser
+from concurrent.futures import wait
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from django.core import checks
+from django.core.management.base import BaseCommand
+from django.db import Error
+
+from queues.conf import conf
+from queues.core.sources import SOURCES
+from queues.db import require_postgresql
+from queues.drainer import monitoring
+from queues.logs import get_logger
+from queues.management import reloading
+from queues.management.subcommands.drain import drain_until_stopped
+from queues.upkeep import periodic
+from queues.workers import heartbeat, wakeups
+from queues.workers.connections import connect_for_short_queries
+
+log = get_logger(__name__)
+
+POLL_SECONDS = 0.5
+"""No wake-up announces a new message, so the queues are polled more often than in production."""
+TICK_SECONDS = 1
+
+
+class Command(BaseCommand):
+    help = (
+        "Drain every queue, run the periodic work, and reload when the code changes. Needs no broker, and prints the"
+        " traceback of each failure. For development only."
+    )
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument(reloading.SOCKET_OPTION, dest="parent_socket", type=int, help=SUPPRESS)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        require_postgresql()
+        if options["parent_socket"] is None:
+            reloading.Supervisor(self.write_line).run()
+        else:
+            self.check_project()
+            self.run_worker(reloading.connect_to_parent(options["parent_socket"]))
+
+    def check_project(self) -> None:
+        """Report errors and missing migrations. Warnings, such as that of a missing broker, would fill every reload."""
+        if any(message.is_serious() and not message.is_silenced() for message in checks.run_checks()):
+            self.check()
+        with suppress(Error):  # The drainer reports an unavailable database, and waits for it.
+            self.check_migrations()
+
+    def run_worker(self, stop: threading.Event) -> None:
+        wakeups.disable()
+        _print_failures()
+        self.write_line("Draining all queues and running the periodic work. Quit with Ctrl-C.")
+        with suppress(Error):  # Without a heartbeat, the periodic work could report that no worker drains the queues.
+            heartbeat.beat(SOURCES)
+        ticker = periodic.start_thread(partial(_tick_until_stopped, stop))
+        try:
+            drain_until_stopped(SOURCES, stop, poll_seconds=min(POLL_SECONDS, conf().poll_interval_seconds))
+        except Exception:
+            log.exception("drain_failed")
+            sys.exit(os.EX_SOFTWARE)
+        finally:
+            # Interrupted work would have to wait for its lease to expire.
+            stop.set()
+            patience = periodic.get_patience()
+            wait([ticker], timeout=patience)
+            wait(periodic.get_unfinished(patience), timeout=patience)
+
+    def write_line(self, text: str) -> None:
+        self.stdout.write(text)
+        self.stdout.flush()
+
+
+def _print_failures() -> None:
+    """Write each failure to standard error once, with its traceback, whatever the LOGGING setting says."""
+    monitoring.log_every_traceback.set()
+    logger = monitoring.logger
+    logger.addHandler(logging.StreamHandler())
+    logger.setLevel(logging.WARNING)
+    logger.disabled = False
+    logger.propagate = False
+
+
+def _tick_until_stopped(stop: threading.Event) -> None:
+    """Take the place of beat, and of the worker that would receive its ticks."""
+    while not stop.is_set():
+        try:
+            with connect_for_short_queries():
+                periodic.record_tick()
+                due_work = periodic.find_due()
+            periodic.start_runs(due_work)
+        except Exception as error:
+            log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, Error))
+            stop.wait(conf().poll_interval_seconds)
+        stop.wait(TICK_SECONDS)
