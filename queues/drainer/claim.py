@@ -11,7 +11,7 @@ from django.db import Error, connection
 
 from queues.conf import conf
 from queues.core import tuning
-from queues.drainer import dispatch, monitoring, record
+from queues.drainer import dispatch, monitoring
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery
 from queues.drainer.lanes import Claim, Job, Lane
@@ -58,10 +58,9 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     for index, row in enumerate(rows):
         limits = get_limits(row.max_attempts, row.max_delays)
         deliveries.append(Delivery(lease, row, lane.handler, limits, index, bodies.get(row.position)))
-    # A message that was already started has lost its worker. If it has no attempts left, dead-lettering logs that.
+    # A message that was already started has lost its worker. Without attempts left, dead-lettering reports that.
     interrupted = [delivery for delivery in deliveries if delivery.row.was_started and not delivery.is_exhausted]
     lost = [delivery.worker_lost() for delivery in interrupted]
-    record.write_log(lost)
     monitoring.send(monitoring.prepare(result for result in lost if not result.cause))
 
     now = time.monotonic()

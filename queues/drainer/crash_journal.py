@@ -110,6 +110,10 @@ def open_journal(root: Path, instance_id: UUID) -> Iterator[Path]:
         os.close(descriptor)
 
 
+def _get_instance_id(directory: Path) -> UUID:
+    return UUID(directory.name.partition("_")[0])
+
+
 def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
     """Yield the instance ID and directory of each crashed drain, locked until the next iteration."""
     for directory in sorted(root.glob("*_*.journal")):
@@ -121,7 +125,7 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             # A journal can acknowledge messages, so one that another user has written is not trusted.
             if directory.exists() and os.fstat(descriptor).st_uid == os.geteuid():
-                yield UUID(directory.name.partition("_")[0]), directory
+                yield _get_instance_id(directory), directory
         except BlockingIOError:
             continue
         finally:
@@ -134,6 +138,7 @@ class JournalEntry:
     """A claim read from the journal. `states` is empty if the process exited before it had written the messages."""
 
     lease: Lease
+    instance_id: UUID
     states: dict[UUID, State]
     stream_ids: set[UUID]
     attempts: dict[UUID, int]
@@ -152,6 +157,7 @@ def read_entries(directory: Path) -> list[JournalEntry]:
         entries.append(
             JournalEntry(
                 lease=Lease(Queue.named(json.loads(complete_lines[0])), UUID(path.name)),
+                instance_id=_get_instance_id(directory),
                 states={
                     UUID(message_id): State(state) for (message_id, *_), state in zip(claimed, states, strict=False)
                 },

@@ -89,13 +89,14 @@ def _record_held(
 ) -> None:
     """Record a result for each started message that is still held under its lease, unless it has one."""
     lease = entry.lease
+    crashed_worker = workers.load_identity(entry.instance_id)
     for row in held:
         handler = dispatch.get_handler(lease.queue, row.lane)
         limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
         if handler is None:
             # The drainer belonged to another service or build. Its next claim applies the handler's own limits.
             limits = RetryLimits(max_attempts=None, max_delays=None)
-        delivery = Delivery(lease, row, handler, limits)
+        delivery = Delivery(lease, row, handler, limits, crashed_worker=crashed_worker)
         # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
         if row.attempts - row.was_started == entry.attempts[row.message_id]:
             result = _get_result(delivery, entry.states[row.message_id], state_counts)

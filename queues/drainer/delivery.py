@@ -31,6 +31,7 @@ from queues.drainer.sentry import Scopes
 from queues.masking.text import mentions_secret
 from queues.store.bodies import Body
 from queues.store.claims import ClaimedMessage, Lease
+from queues.store.workers import WorkerIdentity
 
 WORKER_LOST_MESSAGE = "The worker process exited while it was handling this message."
 MAX_REFUNDS = 3
@@ -60,6 +61,7 @@ class Delivery:
         hide_secrets: For a hook, hides the secrets of its letter. Nothing could find those in the hook's own message.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
+        crashed_worker: The process that made the attempt, if crash recovery has read the delivery from its journal.
     """
 
     lease: Lease
@@ -78,6 +80,7 @@ class Delivery:
     hide_secrets: Callable[[str], str] | None = None
     thread_id: int | None = None
     scopes: Scopes | None = None
+    crashed_worker: WorkerIdentity | None = None
 
     def __post_init__(self) -> None:
         source, row, handler = self.lease.queue.source, self.row, self.handler

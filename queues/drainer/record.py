@@ -23,6 +23,7 @@ from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
 from queues.logs import get_logger
 from queues.store import claims
+from queues.store.workers import WorkerIdentity
 from queues.workers import heartbeat
 
 log = get_logger(__name__)
@@ -243,7 +244,10 @@ def _should_log(result: Result, mode: str) -> bool:
     """Return True for an attempt that `mode` selects, or that recovers a dead letter."""
     row = result.delivery.row
     is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
-    was_attempted = result.attempts != row.attempts or result.kind in (OutcomeKind.TERMINAL, OutcomeKind.WORKER_LOST)
+    was_attempted = result.attempts != row.attempts or result.kind is OutcomeKind.TERMINAL
+    if result.kind is OutcomeKind.WORKER_LOST:
+        # Outside crash recovery, this result only dead-letters a message whose lost attempt is already in the log.
+        was_attempted = result.delivery.crashed_worker is not None
     return was_attempted and (is_selected or row.dead_letter_id is not None)
 
 
@@ -252,6 +256,7 @@ def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
     if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
         # The log outlives the message, without which its secrets cannot be recognised.
         failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])
+    worker = result.delivery.crashed_worker or WorkerIdentity(heartbeat.get_instance_id(), conf().generation)
     return {
         "source": source,
         "message_id": str(row.message_id),
@@ -262,6 +267,6 @@ def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
         "failure_detail": failure.structure() if failure else None,
         "started_at": datetime.fromtimestamp(started_at, UTC).isoformat() if started_at else None,
         "duration_ms": result.duration_ms,
-        "worker": str(heartbeat.get_instance_id()),
-        "generation": conf().generation,
+        "worker": str(worker.instance_id),
+        "generation": worker.generation,
     }

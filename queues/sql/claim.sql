@@ -162,6 +162,34 @@ BEGIN
     RETURN ARRAY(SELECT instance_id FROM wh_service_instances WHERE last_heartbeat_at < pg_postmaster_start_time());
 END $$;
 
+-- Appends the attempts of messages whose lease has expired to the delivery log. Call it before they are counted.
+--
+-- Most starts are recorded only in the crash journal, so the entry says that the attempt may not have started. After a
+-- crash, every start is recorded in the row. Such a message without a start was only claimed, and gets no entry.
+--
+-- p_log_mode: the DELIVERY_LOG setting. A 0.5.0 worker passes none and writes its own entries, so nothing is logged.
+-- Locks nothing.
+CREATE FUNCTION queues_log_expired_{{work}}(p_queue text, p_messages uuid[], p_log_mode text) RETURNS void
+LANGUAGE plpgsql STRICT{{planned}} AS $$
+BEGIN
+    PERFORM queues_append_delivery_log(jsonb_agg(entry))
+       FROM (SELECT '{{work}}' AS source, w.{{id}} AS message_id, w.cycle, 'worker_lost' AS outcome,
+                    w.attempts + (w.started_at IS NULL)::integer AS attempt, w.started_at,
+                    CASE WHEN w.started_at IS NULL
+                         THEN 'The worker stopped responding after it had claimed this message. The attempt may not have started.'
+                         ELSE 'The worker stopped responding while it was handling this message.' END AS failure_message,
+                    coalesce(s.instance_id, w.instance_id) AS worker, i.metadata ->> 'generation' AS generation
+               FROM {{work}} w
+               LEFT JOIN LATERAL (
+                    SELECT s.instance_id FROM wh_streams s WHERE s.queue = p_queue AND s.stream_id = w.stream_id LIMIT 1) s ON true
+               LEFT JOIN wh_service_instances i ON i.instance_id = coalesce(s.instance_id, w.instance_id)
+              WHERE w.{{id}} = ANY (p_messages)
+                AND (p_log_mode <> 'off' OR w.dead_letter_id IS NOT NULL)
+                AND (w.started_at IS NOT NULL
+                     OR NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}})) entry
+     HAVING count(*) > 0;
+END $$;
+
 -- Counts the attempts of messages whose lease expired. Their drainer is gone, and its crash journal was not read.
 --
 -- If the start was recorded, the message was running and its attempt is already counted. It is marked with
@@ -182,10 +210,12 @@ $$;
 -- p_overdue: how long a message must have been due.
 -- p_after_due, p_after_position: start after this message. Until the next vacuum, the index entries of a drained
 -- backlog all lie before it.
+-- p_log_mode: see queues_log_expired_{{work}}.
 -- Locks: the circuit, then messages. Locked rows are skipped.
 CREATE FUNCTION queues_claim_unordered_{{work}}(
     p_queue text, p_lane text, p_instance uuid, p_token uuid, p_limit integer, p_lease interval, p_generation text,
-    p_overdue interval, p_after_due timestamptz DEFAULT '-infinity', p_after_position bigint DEFAULT 0
+    p_overdue interval, p_after_due timestamptz DEFAULT '-infinity', p_after_position bigint DEFAULT 0,
+    p_log_mode text DEFAULT NULL
 ) RETURNS SETOF queues_claimed_{{work}} LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
@@ -210,7 +240,10 @@ BEGIN
         RETURN;
     END IF;
 
-    PERFORM queues_count_expired_{{work}}(v_expired);
+    IF v_expired IS NOT NULL THEN
+        PERFORM queues_log_expired_{{work}}(p_queue, v_expired, p_log_mode);
+        PERFORM queues_count_expired_{{work}}(v_expired);
+    END IF;
     -- The subquery hides the array from the planner, which would otherwise estimate each element separately.
     RETURN QUERY
     SELECT * FROM queues_claimed_{{work}} c
@@ -231,7 +264,7 @@ END $$;
 -- Locks: the circuit, then streams, then messages. Locked rows are skipped.
 CREATE FUNCTION queues_claim_streams_{{work}}(
     p_queue text, p_lane text, p_instance uuid, p_token uuid, p_limit integer, p_lease interval, p_generation text,
-    p_overdue interval, p_per_stream integer
+    p_overdue interval, p_per_stream integer, p_log_mode text DEFAULT NULL
 ) RETURNS SETOF queues_claimed_{{work}} LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
@@ -283,7 +316,10 @@ BEGIN
                WINDOW earlier AS (ORDER BY head.position)) m
          WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND (m.is_ready OR m.is_stopped);
 
-        PERFORM queues_count_expired_{{work}}(v_expired);
+        IF v_expired IS NOT NULL THEN
+            PERFORM queues_log_expired_{{work}}(p_queue, v_expired, p_log_mode);
+            PERFORM queues_count_expired_{{work}}(v_expired);
+        END IF;
         PERFORM queues_reschedule_streams_{{work}}(
             p_queue, ARRAY(SELECT unnest(v_candidates) EXCEPT SELECT unnest(v_streams)), p_generation);
         -- A stream whose first message is locked must not stay ahead of the streams that can run.

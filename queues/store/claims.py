@@ -134,6 +134,8 @@ class Lease:
     ) -> list[ClaimedMessage]:
         """Claim up to `limit` due messages of a lane for LEASE_SECONDS, and return them in delivery order.
 
+        If the previous lease of a message has expired, the same statement logs and counts the lost attempt.
+
         Args:
             per_stream: The maximum number of consecutive messages of one stream.
             min_overdue: Only claim messages that have been due for this long.
@@ -146,7 +148,8 @@ class Lease:
         elif after:
             params += [after.scheduled_for, after.position]
         placeholders = ", ".join(["%s"] * len(params))
-        rows = fetch_all(f"SELECT * FROM queues_claim_{kind}_{self.queue.source}({placeholders})", params)
+        statement = f"SELECT * FROM queues_claim_{kind}_{self.queue.source}({placeholders}, p_log_mode => %s)"
+        rows = fetch_all(statement, [*params, conf().log_mode(self.queue.source)])
         return [ClaimedMessage(**row._asdict()) for row in rows]
 
     def get_messages(self, message_ids: Collection[UUID]) -> list[ClaimedMessage]:

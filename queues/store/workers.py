@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from queues.conf import conf
-from queues.db import execute
+from queues.db import execute, fetch_value
 
 
 class RunningMessage(NamedTuple):
@@ -39,6 +39,19 @@ def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: Runn
     metadata = {**metadata, "generation": conf().generation, "is_stopped": False}
     process = [instance_id, conf().service, socket.gethostname()[:200], os.getpid()]
     execute(_SAVE_HEARTBEAT, [*process, json.dumps(metadata), message, seconds])
+
+
+class WorkerIdentity(NamedTuple):
+    """A process and its build. `generation` is empty if the build is unknown."""
+
+    instance_id: UUID
+    generation: str
+
+
+def load_identity(instance_id: UUID) -> WorkerIdentity:
+    """Return a process with the build of its last heartbeat, if it has sent one."""
+    statement = "SELECT (SELECT metadata ->> 'generation' FROM wh_service_instances WHERE instance_id = %s)"
+    return WorkerIdentity(instance_id, fetch_value(statement, [instance_id]) or "")
 
 
 def mark_stopped(instance_id: UUID) -> None:

@@ -44,7 +44,7 @@ def test_crashing_message_is_dead_lettered_after_max_attempts(shop):
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_journal", [True, False])
 def test_messages_in_flight_at_a_crash_are_retried_alone(shop, keeps_journal):
-    guilty, *_ = send_many([NewMessage(type="test.CrashTogether", payload=f"m{n}") for n in range(4)])
+    guilty, *others = send_many([NewMessage(type="test.CrashTogether", payload=f"m{n}") for n in range(4)])
 
     for _ in range(2):
         assert shop.drainer().wait() == KILLED
@@ -56,6 +56,34 @@ def test_messages_in_flight_at_a_crash_are_retried_alone(shop, keeps_journal):
     assert list(DeadLetter.objects.values_list("source_id", "cause")) == [(guilty.message_id, Cause.WORKER_LOST)]
     assert sorted(shop.starts()) == sorted(["m0", "m1", "m2", "m3"] * 2)
     assert sorted(shop.effects()) == ["m1", "m2", "m3"]
+    assert get_log(guilty.message_id) == [(1, "worker_lost"), (2, "worker_lost")]
+    assert [get_log(other.message_id) for other in others] == [[(1, "worker_lost")]] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keeps_journal", [True, False])
+@pytest.mark.parametrize("message_type", ["test.Gate", "test.GateNonAtomic"])
+def test_attempts_of_two_killed_processes_are_logged(shop, message_type, keeps_journal):
+    drainers = []
+    for name in ("a", "b"):
+        send(message_type, name)
+        drainers.append(shop.drainer())
+        eventually(lambda: len(shop.starts()) == len(drainers), "a handler starts")
+    expected = sorted(InboxMessage.objects.values_list("message_id", "instance_id"))
+    for drainer in drainers:
+        drainer.kill()
+    for drainer in drainers:
+        drainer.wait()
+    if not keeps_journal:
+        shutil.rmtree(shop.journal_dir)
+        expire_leases()
+    shop.gate.touch()
+
+    assert shop.drainer().wait() == 0
+
+    assert sorted(shop.effects()) == ["a", "b"]
+    assert sorted(DeliveryLogEntry.objects.values_list("message_id", "worker")) == expected
+    assert set(DeliveryLogEntry.objects.values_list("attempt", "outcome")) == {(1, "worker_lost")}
 
 
 @pytest.mark.slow
@@ -103,6 +131,7 @@ def test_interrupted_non_atomic_handler_with_one_attempt_is_not_repeated(shop, i
 
     assert (shop.drainer().wait(), shop.starts("test.GateNonAtomic")) == (0, ["started", "waiting"])
     assert DeadLetter.objects.get(source_id=started.message_id).get_warnings()
+    assert len(get_log(started.message_id)) == 1
 
 
 DRAIN_WITH_SENTRY = """

@@ -13,6 +13,8 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
 from queues.drainer.delivery import MAX_REFUNDS
+from queues.models import DeliveryLogEntry
+from tests.support.claims import report_worker
 from tests.support.sources import always_fail, attempt_counters
 from tests.support.unrelated import own, own_sql
 
@@ -220,6 +222,27 @@ def test_process_without_the_handler_does_not_apply_default_limits(inbox, crash,
     recover_crashed_drains()
 
     assert get_counters(inbox) == [(1, 0, False)]
+
+
+def test_crash_is_not_logged_again_when_a_later_claim_dead_letters_the_message(work, crash, configure):
+    work.put()
+    crash(work, State.RUNNING)
+    recover_crashed_drains()
+    configure(MAX_ATTEMPTS=1)
+    work.drain_repeatedly(1)
+
+    assert own(DeadLetter).get().cause == Cause.WORKER_LOST
+    assert work.logged() == [(1, "worker_lost")]
+
+
+def test_log_names_the_crashed_worker_and_its_build(inbox, crash):
+    crashed_worker = report_worker("shop", generation="old")
+    inbox.put()
+    directory = crash(inbox, State.RUNNING)
+    directory.rename(directory.with_name(f"{crashed_worker}_{directory.name.partition('_')[2]}"))
+    recover_crashed_drains()
+
+    assert DeliveryLogEntry.objects.values_list("worker", "generation").get() == (crashed_worker, "old")
 
 
 def test_corrupt_journal_does_not_stop_draining_and_is_eventually_discarded(inbox, crash):

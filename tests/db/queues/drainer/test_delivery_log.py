@@ -5,7 +5,10 @@ import pytest
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import Delay, Terminal
-from queues.core.sources import SHORT_NAMES
+from queues.core.sources import SHORT_NAMES, STOPPED_UNTIL
+from queues.models import DeliveryLogEntry, Stream
+from queues.models.messages import MODELS
+from tests.support.claims import report_worker
 from tests.support.sources import always_fail
 
 pytestmark = pytest.mark.django_db
@@ -52,3 +55,74 @@ def test_result_is_recorded_even_if_the_log_cannot_be_written(inbox, sql):
     inbox.drain()
 
     assert inbox.row(message_id)["attempts"] == 1
+
+
+@pytest.mark.parametrize("mode", OUTCOMES)
+@pytest.mark.parametrize("stream", [None, "s"])
+def test_expired_lease_is_logged_once_as_an_attempt_that_may_not_have_started(
+    unrelated_rows, work, configure, mode, stream
+):
+    configure(DELIVERY_LOG=mode)
+    work.put(stream=stream)
+    for _ in range(3):  # After the first expiry, a start would have been recorded.
+        work.claim()
+        work.expire_leases()
+    work.drain()
+
+    expected = {"off": [], "failures": [(1, "worker_lost")], "all": [(1, "worker_lost"), (2, "success")]}
+    assert work.logged() == expected[mode]
+    for entry in DeliveryLogEntry.objects.filter(outcome="worker_lost"):
+        assert entry.started_at is None
+        assert "may not have started" in entry.failure_message
+
+
+@pytest.mark.parametrize("max_attempts", [1, 2])
+def test_recorded_start_is_logged_once_although_the_next_workers_are_killed_after_their_claim(work, max_attempts):
+    work.put(max_attempts=max_attempts)
+    work.start_and_crash()
+    for _ in range(2):
+        work.claim()
+        work.expire_leases()
+    work.drain()
+
+    assert work.logged() == [(1, "worker_lost")]
+    entry = DeliveryLogEntry.objects.get()
+    assert entry.started_at is not None
+    assert "may not have started" not in entry.failure_message
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+def test_entry_of_an_expired_lease_names_the_lost_worker_and_its_build(work, stream):
+    report_worker("shop", generation="another")
+    lost_worker = report_worker("shop", generation="old")
+    work.put(stream=stream)
+    work.claim()
+    for model in (MODELS[work.source], Stream):
+        model.objects.exclude(lease_token=None).update(instance_id=lost_worker)
+    work.expire_leases()
+    work.drain()
+
+    assert DeliveryLogEntry.objects.values_list("worker", "generation").get() == (lost_worker, "old")
+
+
+def test_expired_lease_of_a_stream_is_logged_only_for_its_first_message_even_if_that_is_stopped(work, sql):
+    first = work.put(stream="s")
+    work.put(stream="s")
+    work.claim()[1].record_start(first)
+    work.expire_leases()
+    sql(f"SELECT queues_stop_{work.source}(%s, %s)", first, STOPPED_UNTIL)
+    work.drain()
+    assert work.logged() == [(1, "worker_lost")]
+
+    sql(f"SELECT queues_run_now_{work.source}(%s)", first)
+
+    assert work.drain().counts == {"success": 2}
+    assert DeliveryLogEntry.objects.get().message_id == first
+
+
+def test_expired_lease_is_claimed_even_if_the_log_cannot_be_written(inbox, sql):
+    sql("DROP TABLE delivery_log CASCADE")
+    inbox.put()
+    inbox.start_and_crash()
+
+    assert inbox.drain().counts == {"success": 1}

@@ -286,7 +286,7 @@ def test_writes_after_a_lost_lease_are_rolled_back(work, effects):
     work.put()
     drain_threaded()
 
-    assert (effects(), len(work.rows()), get_log()) == ([], 1, [(1, "late")])
+    assert (effects(), len(work.rows()), get_log()) == ([], 1, [(1, "worker_lost"), (1, "late")])
 
 
 def test_failure_rolls_back_only_its_own_writes_and_callbacks(work, effects):
