@@ -29,9 +29,9 @@ MAX_LINE = 120
 EMPTY = "-"
 
 INTERNAL_FIELDS = frozenset({
-    "aggregate_type", "chain_emitted_at", "claimed_at", "commit_sequence", "envelope_type", "flags", "handler_name",
-    "is_event", "lease_token", "origin_commit_sequence", "origin_service_id", "partition_number", "priority",
-    "published_at", "recovery_item_id", "source_commit_sequence", "source_service_id", "status",
+    "aggregate_type", "backoff_since", "chain_emitted_at", "claimed_at", "commit_sequence", "envelope_type", "flags",
+    "handler_name", "is_event", "lease_token", "origin_commit_sequence", "origin_service_id", "partition_number",
+    "priority", "published_at", "recovery_item_id", "source_commit_sequence", "source_service_id", "status",
 })  # fmt: skip
 """Columns of the queue tables that tell a reader nothing. Most exist only to match Whizbang's schema."""
 

@@ -1,6 +1,14 @@
-"""Exponential backoff with jitter."""
+"""The delays between attempts: exponential by default, or those that a handler lists. Both have jitter."""
 
+from collections.abc import Sequence
 from datetime import timedelta
+from typing import Any
+
+from queues.core.exceptions import InvalidSetting
+
+MAX_HANDLER_DELAY = timedelta(days=30)
+HANDLER_JITTER = 0.1
+"""The largest fraction that is added to a handler's delay, so that messages which failed together spread out."""
 
 
 def backoff(failures: int, *, base: timedelta, factor: float, cap: timedelta, spread: float) -> timedelta:
@@ -19,3 +27,36 @@ def backoff(failures: int, *, base: timedelta, factor: float, cap: timedelta, sp
     except OverflowError:
         delay = cap
     return delay * (0.5 + spread / 2)
+
+
+def parse_handler_delays(value: object) -> tuple[timedelta, ...]:
+    """Convert the `backoff` argument of `handles` to its delays. None gives an empty tuple.
+
+    Raises:
+        InvalidSetting: The value is neither a usable delay nor a non-empty list or tuple of them.
+    """
+    if value is None:
+        return ()
+    expected = (
+        "a delay or a non-empty list of delays, such as 30 or [60, 600, 3600]. A delay is a number of seconds or a"
+        f" timedelta, greater than 0 and at most {MAX_HANDLER_DELAY.days} days"
+    )
+    items: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
+    if not items:
+        raise InvalidSetting("backoff", value, expected)
+    delays = []
+    for item in items:
+        seconds = item.total_seconds() if isinstance(item, timedelta) else item
+        if type(seconds) not in (int, float) or not 0 < seconds <= MAX_HANDLER_DELAY.total_seconds():
+            raise InvalidSetting("backoff", value, expected)
+        delays.append(timedelta(seconds=seconds))
+    return tuple(delays)
+
+
+def choose_handler_delay(failures: int, delays: Sequence[timedelta], *, spread: float) -> timedelta:
+    """Return the delay that a handler has listed for this number of failures. The last delay repeats.
+
+    `spread` is a random number in [0, 1). It only lengthens the delay, which may have been chosen for a rate limit.
+    """
+    number = min(max(failures, 1), len(delays))
+    return delays[number - 1] * (1 + spread * HANDLER_JITTER)

@@ -10,6 +10,7 @@ from enum import Enum, StrEnum
 from typing import Any, TypeVar
 from uuid import UUID
 
+from queues.core.backoff import parse_handler_delays
 from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
 from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
 from queues.core.messages import MAX_NAME_LENGTH, Message
@@ -43,6 +44,7 @@ class Handler:
     """A registered function and the options of `handles`.
 
     Attributes:
+        backoff: The delays after the first and later failed attempts. If empty, the settings apply.
         hook_for: For a dead-letter hook, the watched type.
         is_repeatable: If False, the failure of a single allowed attempt is terminal, so no default policy retries it.
     """
@@ -51,6 +53,7 @@ class Handler:
     function: Callable[[Any], object]
     max_attempts: Limit = UNSET
     max_delays: Limit = UNSET
+    backoff: tuple[timedelta, ...] = ()
     time_limit: timedelta | None = None
     atomic: bool = True
     batch_commit: bool = False
@@ -282,6 +285,7 @@ def handles(
     *,
     max_attempts: Limit = UNSET,
     max_delays: Limit = UNSET,
+    backoff: float | timedelta | Sequence[float | timedelta] | None = None,
     time_limit: float | None = None,
     atomic: bool = True,
     batch_commit: bool = False,
@@ -298,6 +302,9 @@ def handles(
         max_attempts: Failed attempts after which the message is dead-lettered. None means no limit. The default is
             the MAX_ATTEMPTS setting.
         max_delays: How often the handler may raise `Delay`. None means no limit. The default is MAX_DELAYS.
+        backoff: The delay after a failed attempt, or a list of the delays after the first, second and later failures,
+            whose last item repeats. A delay is a number of seconds or a timedelta, greater than 0 and at most 30 days.
+            Jitter adds up to 10%. By default, and after a crash, the BACKOFF_* settings apply.
         time_limit: Seconds per attempt. The default is TIME_LIMIT_SECONDS. An overdue async handler is cancelled. An
             overdue sync handler cannot be, so its process exits.
         atomic: Run the handler in a transaction that also deletes the message, so that its writes to the default
@@ -320,6 +327,7 @@ def handles(
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,
+            backoff=parse_handler_delays(backoff),
             time_limit=_to_timedelta(time_limit),
             atomic=atomic,
             batch_commit=batch_commit,

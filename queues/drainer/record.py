@@ -12,7 +12,7 @@ from django.db import Error, connection, transaction
 from deadletters.common.failures.failure import Failure
 from queues import hooks
 from queues.conf import conf, dead_letter_store
-from queues.core.backoff import backoff
+from queues.core.backoff import backoff, choose_handler_delay
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import Cause, OutcomeKind, attempts_used
@@ -199,21 +199,13 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
 
 def _build_retry(result: Result) -> dict[str, Any]:
     """Return the new column values of a message that stays in its queue, as `sql/outcomes.sql` expects them."""
-    row = result.delivery.row
+    row, handler = result.delivery.row, result.delivery.handler
     delays = row.delays + (result.kind is OutcomeKind.DELAYED)
     releases = result.delivery.releases
     if result.kind is OutcomeKind.RELEASED:
         # The provisional attempt of a message that stays a suspect is not refunded yet.
         releases += result.attempts - row.attempts - result.suspect
-    delay = result.delay
-    if delay is None:
-        delay = backoff(
-            attempts_used(result.attempts, delays, releases),
-            base=timedelta(seconds=conf().backoff_base_seconds),
-            factor=conf().backoff_factor,
-            cap=timedelta(seconds=conf().backoff_max_seconds),
-            spread=random.random(),  # noqa: S311 - jitter, not security
-        )
+    delay = _choose_delay(result, failures=attempts_used(result.attempts, delays, releases))
     failure = None if result.kind in (OutcomeKind.DELAYED, OutcomeKind.RELEASED) else result.failure
     return {
         "message_id": str(row.message_id),
@@ -226,7 +218,26 @@ def _build_retry(result: Result) -> dict[str, Any]:
         "error": failure.text if failure else None,
         "failure_detail": result.failure.structure() if result.failure else None,
         "failure_reason": int(result.reason),
+        "has_own_backoff": bool(handler and handler.backoff),
     }
+
+
+def _choose_delay(result: Result, *, failures: int) -> timedelta:
+    """Return the time until the next attempt of a message that has used `failures` attempts."""
+    if result.delay is not None:
+        return result.delay
+    handler = result.delivery.handler
+    spread = random.random()  # noqa: S311 - jitter, not security
+    # A handler's delays suit its own errors. A worker that a deploy has killed must not postpone a message for hours.
+    if handler and handler.backoff and result.kind is not OutcomeKind.WORKER_LOST:
+        return choose_handler_delay(failures, handler.backoff, spread=spread)
+    return backoff(
+        failures,
+        base=timedelta(seconds=conf().backoff_base_seconds),
+        factor=conf().backoff_factor,
+        cap=timedelta(seconds=conf().backoff_max_seconds),
+        spread=spread,
+    )
 
 
 def write_log(results: Sequence[Result]) -> None:

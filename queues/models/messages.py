@@ -30,6 +30,8 @@ class WorkRow(models.Model):
         releases: Attempts that were refunded because the message was not at fault.
         failing_since: When an attempt first failed. While it is set, the message is *retrying*. It is cleared when the
             handler raises `Delay`, and when an operator stops the message.
+        backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due
+            within minutes of their last failure, so alerts go by their `scheduled_for`.
         failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
         position: Insertion order, which is also the delivery order within a stream.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
@@ -63,6 +65,7 @@ class WorkRow(models.Model):
     max_attempts = models.IntegerField(null=True)
     max_delays = models.IntegerField(null=True)
     failing_since = models.DateTimeField(null=True)
+    backoff_since = models.DateTimeField(null=True)
     failure_detail = models.JSONField(null=True)
     dead_letter_id = models.UUIDField(null=True)
     recovery_item_id = models.UUIDField(null=True)

@@ -50,13 +50,16 @@ BEGIN
                                 WHEN r.failed OR r.failure_reason = {{FailureReason.LEASE_EXPIRED}}
                                     THEN coalesce(w.failing_since, clock_timestamp())
                                 ELSE w.failing_since END,
+           backoff_since = CASE WHEN r.failed AND r.has_own_backoff THEN clock_timestamp()
+                                WHEN r.failed OR r.delays > w.delays THEN NULL
+                                ELSE w.backoff_since END,
            -- The reason LEASE_EXPIRED marks a lost worker. It lasts until the next result.
            failure_reason = CASE WHEN r.failed OR {{FailureReason.LEASE_EXPIRED}} IN (r.failure_reason, w.failure_reason)
                                  THEN r.failure_reason ELSE w.failure_reason END,
            lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
       FROM jsonb_to_recordset(p_retries) AS r(
            message_id uuid, attempts integer, delays integer, releases integer, suspect boolean, due_in_ms bigint,
-           failed boolean, error text, failure_detail jsonb, failure_reason integer)
+           failed boolean, error text, failure_detail jsonb, failure_reason integer, has_own_backoff boolean)
      WHERE w.{{id}} = ANY ((SELECT v_retried)::uuid[]) AND w.{{id}} = r.message_id
        AND (p_token IS NULL OR w.lease_token = p_token OR w.stream_id = ANY (p_streams));
     GET DIAGNOSTICS v_updated = ROW_COUNT;

@@ -2,7 +2,10 @@
 
 -- Returns the messages of a queue that could run next: unordered ones, and the first of each stream that no letter
 -- blocks. Of each lane, it reads the p_limit that have been due longest, and the last p_limit that are due by p_until.
--- A retry goes to the back of its lane, so in a backlog only the latter show a failure. Locks nothing.
+-- A retry goes to the back of its lane, so in a backlog only the latter show a failure.
+--
+-- A handler's own backoff can end after p_until, among any number of scheduled messages. Such messages are found among
+-- the p_limit of their lane that began to fail first, and the p_limit that began last. Locks nothing.
 CREATE FUNCTION queues_list_next_{{work}}(p_queue text, p_lanes text[], p_now timestamptz, p_until timestamptz, p_limit integer)
 RETURNS TABLE (message_id uuid, is_running boolean) LANGUAGE plpgsql STABLE{{planned}} AS $$
 BEGIN
@@ -41,6 +44,19 @@ BEGIN
               AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, n.stream_id, s.held_by))
             ORDER BY w.position LIMIT 1) head
      WHERE head.scheduled_for <= p_until;
+
+    IF '{{work}}' = 'wh_inbox' THEN  -- Only its handlers can set a backoff.
+        RETURN QUERY
+        SELECT ends.id, false FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
+               -- "cycle > 0" is always true. It selects the partial index of the retrying messages.
+               WITH retrying AS NOT MATERIALIZED (
+                   SELECT w.{{id}} AS id, w.failing_since, w.backoff_since, w.scheduled_for FROM {{work}} w
+                    WHERE {{lane}} = l.name AND w.failing_since IS NOT NULL AND w.processed_at IS NULL AND w.cycle > 0)
+               (SELECT * FROM retrying ORDER BY failing_since LIMIT p_limit)
+               UNION
+               (SELECT * FROM retrying ORDER BY failing_since DESC LIMIT p_limit)) ends
+         WHERE ends.backoff_since IS NOT NULL AND ends.scheduled_for > p_until;
+    END IF;
 END $$;
 
 -- Sums up the messages of queues_list_next_{{work}} by lane and state, and by error if they are failing. Scheduled
@@ -50,6 +66,7 @@ END $$;
 -- state: 'unreachable' if the destination's circuit has seen it fail, 'failing', 'running' or 'waiting'.
 -- message_id: the oldest of the messages. since: when it began to fail, if the log tells, or when the first became due.
 -- due_at: when the first can run, or NULL if one is running. last_due_at: the same, but for the last if they are failing.
+-- That time shows how recent the last attempt was, so a message in its handler's own backoff gives its last failure.
 -- failed_ids: the first and the last p_id_limit of the messages that are unreachable, or began to fail by p_failed_by.
 -- Locks nothing.
 CREATE FUNCTION queues_inspect_lanes_{{work}}(
@@ -70,7 +87,7 @@ BEGIN
     END IF;
     RETURN QUERY
     WITH messages AS MATERIALIZED (  -- Otherwise the grouping would sort whole tracebacks.
-        SELECT n.*, w.position, w.cycle, w.scheduled_for, w.failure_reason, w.failing_since, {{lane}}::text AS lane,
+        SELECT n.*, w.position, w.cycle, w.scheduled_for, w.failure_reason, w.failing_since, w.backoff_since, {{lane}}::text AS lane,
                split_part(substr(w.error, 1, 200), ':', 1) AS error_class,  -- A stored error begins with its class.
                greatest(w.scheduled_for, CASE WHEN c.state <> 'closed' THEN c.retry_at END) AS due_at,
                CASE WHEN w.dead_letter_id IS NOT NULL THEN CASE WHEN n.is_running THEN 'running' END
@@ -87,7 +104,7 @@ BEGIN
         SELECT m.lane, m.state, CASE WHEN m.state = 'failing' THEN m.failure_reason END AS failure_reason,
                (array_agg(m.message_id ORDER BY m.position))[1] AS message_id, (array_agg(m.cycle ORDER BY m.position))[1] AS cycle,
                min(m.scheduled_for) AS scheduled_for, CASE WHEN NOT bool_or(m.is_running) THEN min(m.due_at) END AS due_at,
-               CASE WHEN m.state = 'failing' THEN max(m.due_at) ELSE min(m.due_at) END AS last_due_at,
+               CASE WHEN m.state = 'failing' THEN max(coalesce(m.backoff_since, m.due_at)) ELSE min(m.due_at) END AS last_due_at,
                array_agg(m.message_id ORDER BY m.position)
                    FILTER (WHERE m.state = 'unreachable' OR m.state = 'failing' AND m.failing_since <= p_failed_by) AS failed_ids
           FROM messages m

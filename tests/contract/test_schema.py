@@ -128,6 +128,7 @@ def test_snapshot_covers_every_column(table):
         "error",
         "failure_detail",
         "failing_since",
+        "backoff_since",
     }
     columns = {
         name for (name,) in fetch_all("SELECT column_name FROM information_schema.columns WHERE table_name = %s", table)

@@ -15,7 +15,7 @@ class State(StrEnum):
     """The state of a message in an incident. `incident_messages.sql` returns the same values."""
 
     FAILING = "failing"
-    """The message is an unfinished dead letter, or its retries keep failing."""
+    """The message is an unfinished dead letter, its retries keep failing, or its handler's backoff is long."""
     AWAITING_RETRY = "awaiting_retry"
     """The message has failed, but no retry has shown yet that the failure lasts."""
     WAITING = "waiting"
@@ -45,6 +45,7 @@ class Cohort:
         failure_times: When each message began to fail. A large cohort has only the latest times.
         failing_since: The earliest such time. Releasing a letter starts its time again.
         has_automatic_retries: The messages are queued, or their policy recovers them, even if it has reached its limit.
+        has_own_backoff: The messages are queued, and their handler sets their retry delays with `backoff`.
         blocked_messages: The longest queue behind one of the messages in its stream, up to `rules.EMERGENCY_SIZE`.
         blocks_perspective: One of the messages blocks every event of a sequential perspective.
         sample_id: The ID of the newest letter or queued message.
@@ -61,6 +62,7 @@ class Cohort:
     is_letter: bool = True
     is_muted: bool = False
     has_automatic_retries: bool = False
+    has_own_backoff: bool = False
     needs_attention: bool = False
     blocked_messages: int = 0
     blocks_perspective: bool = False
@@ -96,7 +98,8 @@ class LaneFacts:
     Attributes:
         reports_successes: False for a source such as a dead-letter queue, of which only the failures are known.
         last_deploy_at: When the lane's source last changed its build, by a deploy or a rollback.
-        last_retry_at: The latest time for which a failed message has been scheduled.
+        last_retry_at: The latest time for which a failed message has been scheduled. For a handler with its own
+            backoff, the time of the latest failure.
         has_due_work: Messages are running or waiting for a worker, and none has recently failed.
         is_overdue: Messages have been due for `rules.REPORT_AFTER`, and no worker has attempted any.
     """

@@ -7,13 +7,14 @@ from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from uuid import UUID
 
-from django.db.models import Max, QuerySet
+from django.db.models import Max, OuterRef, QuerySet, Subquery
 
 from deadletters.alerts.incidents.facts import LaneFacts
 from deadletters.alerts.incidents.rules import REPORT_AFTER
 from deadletters.connectors.celery.task_counts import RETENTION, get_task_name
 from deadletters.models import Generation, TaskCount
 from deadletters.triage.queues.queries import pauses
+from deadletters.triage.queues.queries.messages import get_queued
 from queues.conf import conf
 from queues.core.dead_letters import ALERT_PREFIX, CONNECTOR_PREFIX
 from queues.core.registry import registry
@@ -84,8 +85,10 @@ class Lane:
 
     def is_overdue(self, now: datetime) -> bool:
         """Return True if work waits, and nothing has tried it lately. A recent failure has a recent retry time."""
-        due_times = [each.last_due_at for each in self.failing or self.messages]
-        return not self.is_running and max(due_times) <= now - REPORT_AFTER
+        cutoff = now - REPORT_AFTER
+        if self.due_at is None or self.due_at > cutoff:
+            return False
+        return all(each.last_due_at <= cutoff for each in self.failing)
 
 
 def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
@@ -95,6 +98,10 @@ def find_lanes(source: str, now: datetime) -> dict[LaneKey, Lane]:
     """
     moving = _select_counts(source, now - MOVING_FOR, now).filter(last_success_at__gt=now - MOVING_FOR)
     failing = _select_counts(source, now, now).filter(failed_attempts__gt=0)
+    if source == INBOX:  # A handler's own backoff can outlast the hours whose counts show the failure.
+        retrying = get_queued(INBOX).filter(message_type=OuterRef("task"), failing_since__isnull=False)
+        first_failure = retrying.order_by("failing_since").values("failing_since")[:1]
+        moving = moving.alias(failing_since=Subquery(first_failure)).filter(failing_since=None)
     skipped = list(moving.exclude(task__in=failing.values("task")).values_list("task", flat=True))
     until = now + timedelta(seconds=conf().backoff_max_seconds)
     sql = f"""

@@ -80,6 +80,7 @@ def _build_cohorts(incident: Incident, rows: Sequence[Row], categorizer: Categor
             failing_since=row.failing_since,
             is_letter=row.is_letter,
             is_muted=group is not None and group.is_muted,
+            has_own_backoff=row.has_own_backoff,
             blocked_messages=row.blocked_messages,
             blocks_perspective=row.blocks_perspective,
             sample_id=row.sample_ids[0],

@@ -92,7 +92,7 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
             emergencies[incident.pk] = Emergency.ERRORS
         elif incident.pk in with_terminal_letters:
             emergencies[incident.pk] = Emergency.TERMINAL_LETTERS
-        elif _is_long_outage(failing, facts.lane, context):
+        elif _is_long_outage(failing, facts.lane, context) or _is_whole_lane_down(failing, facts.lane, context):
             emergencies[incident.pk] = Emergency.OUTAGE
         elif any(_blocks_many(cohort) for cohort in failing):
             emergencies[incident.pk] = Emergency.BLOCKED
@@ -171,10 +171,10 @@ def _find_bystanders(
 
 
 def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
-    """Return True if an outage has not cleared within the rule's time."""
+    """Return True if an outage has not cleared within the rule's time. Messages with their own backoff may wait."""
     rule = context.rule
     cutoff = context.now - rule.outage_time
-    cohorts = [cohort for cohort in failing if cohort.category is IncidentCategory.OUTAGE]
+    cohorts = [each for each in failing if each.category is IncidentCategory.OUTAGE and not each.has_own_backoff]
     expired = [cohort for cohort in cohorts if cohort.failing_since <= cutoff]
     if not expired:
         return False
@@ -189,6 +189,35 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     if len(times) < rule.emergency_threshold:
         return False
     return min(times) <= cutoff and max(times) > cutoff - COUNTS_TRUSTED_FOR
+
+
+def _is_whole_lane_down(failing: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
+    """Return True if the new messages of a handler with its own backoff have all met an outage for the rule's time.
+
+    Such a handler expects some messages to fail for hours, like the webhooks of one endpoint. Their retries say nothing
+    about the other endpoints, even in a night without successes. So only the messages that began to fail after the
+    lane's last success count.
+    """
+    rule = context.rule
+    cutoff = context.now - rule.outage_time
+    cohorts = [each for each in failing if each.category is IncidentCategory.OUTAGE and each.has_own_backoff]
+    times: list[datetime] = []
+    blocked_messages = 0
+    for cohort in cohorts:
+        new_times = [time for time in cohort.failure_times if not lane.has_succeeded_since(time)]
+        if new_times:
+            times += new_times
+            blocked_messages += cohort.blocked_messages
+    if not times or max(times) <= cutoff - COUNTS_TRUSTED_FOR or lane.has_succeeded_since(cutoff):
+        return False
+
+    started_at = min(times)
+    if len(times) >= EMERGENCY_SIZE:  # A large cohort lacks its earliest times.
+        started_at = min(cohort.failing_since for cohort in cohorts)
+    if started_at > cutoff:
+        return False
+    was_succeeding = lane.has_succeeded_since(started_at - rule.outage_time)
+    return len(times) + blocked_messages >= rule.emergency_threshold or not was_succeeding
 
 
 def _blocks_many(cohort: Cohort) -> bool:

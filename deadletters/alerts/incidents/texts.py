@@ -114,7 +114,8 @@ def _describe(changes: Sequence[Change], groups: Groups, context: Context) -> Fi
         lines.append(f"Affected: {', '.join(lanes)}")
 
     retry_at = min((cohort.retry_at for cohort in open_cohorts if cohort.retry_at), default=None)
-    outage_starts = [cohort.failing_since for cohort in open_cohorts if cohort.category is IncidentCategory.OUTAGE]
+    outages = [cohort for cohort in open_cohorts if cohort.category is IncidentCategory.OUTAGE]
+    outage_starts = [cohort.failing_since for cohort in outages if not cohort.has_own_backoff]
     is_finished = severity is Severity.NONE and not cohorts
     return Finding(
         key=f"incident-{incidents[0].pk}",
@@ -229,7 +230,7 @@ def _explain(changes: Sequence[Change], unfinished: Sequence[Cohort], rule: Aler
         elif change.facts.incident.category == IncidentCategory.TERMINAL and change.event is Event.STARTED:
             yield "The application has declared this failure permanent, so it is reported at most once a day."
         elif any(cohort.needs_attention and not cohort.is_letter for cohort in change.facts.open_cohorts):
-            yield "Retries keep failing with an unexpected error."
+            yield "Queued messages are failing with an unexpected error."
     for cohort in unfinished:
         if cohort.delay_cap is not None:
             yield f"The handler has delayed a message more often than max_delays ({cohort.delay_cap:,}) allows."

@@ -230,3 +230,15 @@ def test_perspective_adds_up_the_existing_events(run_examples, example_models):
 def test_reminder_is_cancelled(run_examples):
     assert run_examples("handlers.md", "Cancel")["is_cancelled"]
     assert not InboxMessage.objects.exists()
+
+
+def test_each_handler_has_its_own_backoff(run_examples, gateway):
+    run_examples("handlers.md", "Backoff")
+    gateway.send_mail.side_effect = gateway.post.side_effect = ConnectionRefusedError
+    send("webhooks.Deliver", {})
+    send("mail.SendLoginCode", {})
+
+    report = testing.drain(skip_delays=True)
+
+    assert len(report.failures) == 20
+    assert [failure.type for failure in report.failures[-8:]] == ["webhooks.Deliver"] * 8

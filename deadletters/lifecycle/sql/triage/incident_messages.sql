@@ -28,7 +28,7 @@ CREATE FUNCTION deadletters_read_incident_{{work}}(
     source_table text, message_type text, cause text, failure_reason integer, source_reason text, error_class text, error_code text,
     size bigint, failure_times timestamptz[], failing_since timestamptz, retry_at timestamptz, delay_cap integer,
     blocked_messages bigint, blocks_perspective boolean, builds text[], sample_ids uuid[], finished_row_ids bigint[],
-    last_row_id bigint
+    last_row_id bigint, has_own_backoff boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} SET enable_bitmapscan = off AS $$
 #variable_conflict use_column
 BEGIN
@@ -48,7 +48,8 @@ BEGIN
            ARRAY[(array_agg(coalesce(letter.id, n.message_id) ORDER BY n.id DESC))[1],
                  (array_agg(coalesce(letter.id, n.message_id) ORDER BY n.id))[1]],
            coalesce(array_agg(n.id) FILTER (WHERE coalesce(queued.state, letter.state, 'finished') = 'finished'), '{}'),
-           max(n.id)
+           max(n.id),
+           queued.has_own_backoff IS TRUE
       FROM (SELECT * FROM deadletters_incident_messages n
              WHERE n.rule_id = p_rule AND n.incident_id = p_incident AND n.id > p_after
              ORDER BY n.rule_id, n.incident_id, n.id LIMIT p_limit) n
@@ -56,9 +57,12 @@ BEGIN
            SELECT CASE WHEN w.scheduled_for >= {{stopped_until}} THEN 'held'
                        WHEN c.failures > 0 THEN 'failing'
                        WHEN w.failing_since IS NULL THEN 'waiting'
-                       WHEN w.attempts - w.delays - w.releases > 1 AND w.scheduled_for >= w.failing_since + p_report_after THEN 'failing'
+                       -- With a handler's own backoff, the retry that would confirm the failure can be hours away.
+                       WHEN (w.attempts - w.delays - w.releases > 1 OR w.backoff_since IS NOT NULL)
+                            AND w.scheduled_for >= w.failing_since + p_report_after THEN 'failing'
                        ELSE 'awaiting_retry' END AS state,
                   c.failures > 0 AS is_unreachable, w.failing_since, w.failure_reason, w.stream_id,
+                  w.backoff_since IS NOT NULL AS has_own_backoff,
                   split_part(substr(w.error, 1, 200), ':', 1) AS error_class,
                   greatest(w.scheduled_for, c.retry_at) AS retry_at,
                   deadletters_count_blocked_{{work}}({{queue}}, w.stream_id, w.position, p_now, p_emergency_size) AS blocked_messages
@@ -86,6 +90,6 @@ BEGIN
            SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_emergency_size) AS blocked_messages
              FROM queues_stream_blocks b WHERE letter.stream_id IS NOT NULL AND b.dead_letter_id = letter.id LIMIT 1) block ON true
      CROSS JOIN LATERAL (SELECT coalesce(queued.failing_since, n.first_failed_at)) AS began(at)
-     GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13,
+     GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, queued.has_own_backoff,
               letter.hold_reason, letter.is_scheduled, letter.decided_at IS NULL;  -- These change a letter's decision.
 END $$;

@@ -9,13 +9,15 @@ from django.db import transaction
 
 from deadletters.models import DeadLetter, TaskCount
 from queues import Delay, send
+from queues.conf import conf
 from queues.core.outcomes import Cause, FailureReason
+from queues.core.sources import INBOX, Queue
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
 from queues.drainer.delivery import MAX_REFUNDS
 from queues.models import DeliveryLogEntry
 from tests.support.claims import report_worker
-from tests.support.sources import always_fail, attempt_counters
+from tests.support.sources import always_fail, attempt_counters, create_driver
 from tests.support.unrelated import own, own_sql
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("unrelated_rows")]
@@ -243,6 +245,16 @@ def test_log_names_the_crashed_worker_and_its_build(inbox, crash):
     recover_crashed_drains()
 
     assert DeliveryLogEntry.objects.values_list("worker", "generation").get() == (crashed_worker, "old")
+
+
+def test_retry_after_a_crash_does_not_wait_for_the_handlers_backoff(handlers, monkeypatch, crash):
+    inbox = create_driver(Queue(INBOX), monkeypatch, backoff=3600)
+    message_id = inbox.put()
+    crash(inbox, State.RUNNING)
+    recover_crashed_drains()
+
+    assert get_counters(inbox) == [(1, 0, False)]
+    assert inbox.row(message_id)["waits"] <= conf().backoff_base_seconds
 
 
 def test_corrupt_journal_does_not_stop_draining_and_is_eventually_discarded(inbox, crash):
