@@ -192,15 +192,20 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
 
 
 def _is_whole_lane_down(failing: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
-    """Return True if the new messages of a handler with its own backoff have all met an outage for the rule's time.
+    """Return True if an outage has kept a handler with its own backoff from any success for `rule.outage_time`.
 
     Such a handler expects some messages to fail for hours, like the webhooks of one endpoint. Their retries say nothing
     about the other endpoints, even in a night without successes. So only the messages that began to fail after the
-    lane's last success count.
+    lane's last success count. The exception is a long queue behind an older failure, whose messages are never tried.
     """
     rule = context.rule
     cutoff = context.now - rule.outage_time
+    if lane.has_succeeded_since(cutoff):
+        return False
     cohorts = [each for each in failing if each.category is IncidentCategory.OUTAGE and each.has_own_backoff]
+    if any(cohort.failing_since <= cutoff and _has_long_queue(cohort) for cohort in cohorts):
+        return True
+
     times: list[datetime] = []
     blocked_messages = 0
     for cohort in cohorts:
@@ -208,7 +213,7 @@ def _is_whole_lane_down(failing: Sequence[Cohort], lane: LaneFacts, context: Con
         if new_times:
             times += new_times
             blocked_messages += cohort.blocked_messages
-    if not times or max(times) <= cutoff - COUNTS_TRUSTED_FOR or lane.has_succeeded_since(cutoff):
+    if not times or max(times) <= cutoff - COUNTS_TRUSTED_FOR:
         return False
 
     started_at = min(times)
@@ -223,7 +228,11 @@ def _is_whole_lane_down(failing: Sequence[Cohort], lane: LaneFacts, context: Con
 def _blocks_many(cohort: Cohort) -> bool:
     if cohort.category is IncidentCategory.OUTAGE and not cohort.needs_attention:
         return False  # Every outage delays other messages, and it still gets its time to clear.
-    return cohort.blocks_perspective or cohort.blocked_messages + 1 >= EMERGENCY_SIZE  # The failed message counts too.
+    return cohort.blocks_perspective or _has_long_queue(cohort)
+
+
+def _has_long_queue(cohort: Cohort) -> bool:
+    return cohort.blocked_messages + 1 >= EMERGENCY_SIZE  # The failed message counts too.
 
 
 def _get_severity(facts: IncidentFacts, context: Context) -> Severity:

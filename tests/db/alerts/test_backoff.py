@@ -175,3 +175,15 @@ def test_scheduled_messages_are_neither_read_nor_reported(timeline, traffic, sql
 
     assert sql(rows_read)[0]["n"] - before < 100
     assert timeline.get_titles() == [STARTED]
+
+
+@pytest.mark.slow
+def test_long_queue_behind_an_outage_pages_only_once_nothing_else_succeeds(timeline, traffic):
+    for _ in range(100):
+        traffic.send(WEBHOOK, OUTAGE, stream="endpoint-1")
+    run(traffic, 2 * HOUR, None, step=40)
+    assert timeline.get_pages() == []
+
+    run(traffic, 80, step=40)
+
+    assert [action for _minute, action in timeline.get_pages()] == ["trigger"]
