@@ -44,11 +44,23 @@ def _iter_project_modules() -> Iterator[Path]:
     for root in {*autoreload.sys_path_directories(), *app_directories}:
         if any(root.is_relative_to(Path(library).resolve()) for library in libraries):
             continue
-        for directory, subdirectories, names in os.walk(root):
-            modules = [Path(directory, name) for name in names if name.endswith(".py")]
-            if not modules and Path(directory) != root:
-                subdirectories.clear()  # This leaves out virtual environments, uploads and node_modules.
-            yield from modules
+        yield from _walk_modules(root)
+
+
+def _walk_modules(root: Path) -> Iterator[Path]:
+    """Yield the Python files under a directory, without searching virtual environments, uploads or node_modules."""
+    packages: set[Path] = set()
+    for name, subdirectories, files in os.walk(root):
+        directory = Path(name)
+        modules = [directory / file for file in files if file.endswith(".py")]
+        # Inside a package, a directory without any module of its own can still be a namespace package.
+        if "__init__.py" in files or directory.parent in packages:
+            packages.add(directory)
+        can_have_modules = bool(modules) or directory == root or directory in packages
+        if not can_have_modules or "pyvenv.cfg" in files:
+            subdirectories.clear()
+        subdirectories[:] = [each for each in subdirectories if each.isidentifier() and each != "node_modules"]
+        yield from modules
 
 
 class Supervisor:

@@ -4,8 +4,13 @@ from queues.management.reloading import ProjectReloader
 
 
 def test_modules_are_watched_before_their_import_but_other_files_are_not(tmp_path, monkeypatch):
-    modules = {tmp_path / name for name in ("shop/__init__.py", "shop/handlers/mail.py")}
-    others = {tmp_path / name for name in ("venv/lib/six.py", "shop/.#handlers.py", "debug.log")}
+    modules = {
+        tmp_path / name for name in ("shop/__init__.py", "shop/handlers/mail.py", "shop/services/billing/card.py")
+    }
+    others = {
+        tmp_path / name
+        for name in ("venv/lib/six.py", "shop/.#handlers.py", "debug.log", "shop/node_modules/gyp/main.py")
+    }
     for path in modules | others:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch()
