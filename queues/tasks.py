@@ -29,7 +29,7 @@ from queues.store import counters, partitions
 from queues.upkeep import deduplication, periodic, polling, stranded
 from queues.upkeep.periodic import Work
 from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
-from queues.workers.connections import PATIENT_FALLBACK_SECONDS, connect_for_short_queries
+from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 
 log = get_logger(__name__)
 
@@ -208,7 +208,7 @@ def start_watching(sender: Any, **_: Any) -> None:
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
     is_starting, check_beat_at = True, time.monotonic() + BEAT_CHECK_SECONDS
     while not shutdown.is_requested():
-        with _log_failure(), connect_for_short_queries(fallback_seconds=PATIENT_FALLBACK_SECONDS):
+        with _log_failure(), connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
             if is_starting:
                 _prepare_worker(sources)
                 is_starting = False

@@ -1,7 +1,7 @@
 """Divide MAX_CONNECTIONS among the threads of a worker process.
 
-Handlers and periodic work can keep a connection for minutes. So that they cannot delay a lease renewal or each other,
-each purpose has connections of its own:
+Handlers and periodic work can keep a connection for minutes. Neither may delay the other, or the renewal of a
+message's lease, so each purpose has connections of its own:
 
 - The drain loop has one, on which it claims messages and renews their leases.
 - Short queries share one. These are polls, heartbeats and the lease renewals of periodic work.
@@ -34,7 +34,7 @@ IDLE_SECONDS = 25
 """The time within which the drain loop and the handlers' pool close the connections that they no longer use."""
 FALLBACK_SECONDS = 3
 """How long short queries wait for their connection, before they try one of periodic work."""
-PATIENT_FALLBACK_SECONDS = 15
+MAIN_PROCESS_FALLBACK_SECONDS = 15
 """The same for Celery's main process. It should need only one connection, even while it imports failures."""
 MAX_WAIT_SECONDS = 30
 HANDOVER_SECONDS = 0.25
@@ -44,7 +44,7 @@ MAX_RUN_SECONDS = 600
 CLOSE_SECONDS = 1
 """The longest wait for the server to end a session."""
 LOW_LIMIT = 7
-"""Up to this value of MAX_CONNECTIONS, handlers get the second connection of periodic work."""
+"""Up to this value of MAX_CONNECTIONS, periodic work has one connection instead of two."""
 PSYCOPG_POOL_SIZE = 4
 """The size of a pool whose options give none."""
 

@@ -47,7 +47,7 @@ from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage
-from queues.workers.connections import PATIENT_FALLBACK_SECONDS, connect_for_short_queries
+from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 
 log = get_logger(__name__)
 
@@ -80,7 +80,7 @@ class CeleryWorker(threading.Thread):
         while not self.stopping.wait(seconds):
             seconds = conf().instance_timeout_seconds / 3
             try:
-                with connect_for_short_queries(fallback_seconds=PATIENT_FALLBACK_SECONDS):
+                with connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
                     self.beat()
             except Exception as error:
                 log.warning("heartbeat_failed", error=str(error))
