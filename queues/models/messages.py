@@ -27,7 +27,8 @@ class WorkRow(models.Model):
     Attributes:
         attempts: All attempts so far. `attempts - delays - releases` of them count towards `max_attempts`.
         delays: Attempts that ended with `Delay`.
-        releases: Attempts that were refunded because the message was not at fault.
+        releases: Attempts that were refunded because the message was not at fault. In the inbox, this includes one
+            attempt that may have been made under a revoked or expired claim.
         failing_since: When an attempt first failed. While it is set, the message is *retrying*. It is cleared when the
             handler raises `Delay`, and when an operator stops the message.
         backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due

@@ -204,6 +204,16 @@ CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LA
      WHERE w.{{id}} = ANY (p_messages)
 $$;
 
+-- Records a refunded attempt for inbox messages whose previous claim was revoked or has expired, if they have no attempt.
+--
+-- That claim's worker may have called the handler, and only the message's instance_id shows this. The new claim replaces
+-- that value and its release clears it, so without the attempt, queues_cancel would report that the message never ran.
+-- The caller has locked the messages.
+CREATE FUNCTION queues_count_lost_claims_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
+    UPDATE {{work}} w SET attempts = w.attempts + 1, releases = w.releases + 1
+     WHERE w.{{id}} = ANY (p_messages) AND w.attempts = 0
+$$;
+
 -- Claims up to p_limit unordered messages of a lane for p_lease, and returns them, oldest first.
 --
 -- p_generation: the drainer's build. Messages that are reserved for another build are left.
@@ -221,12 +231,15 @@ DECLARE
     v_now timestamptz := clock_timestamp();
     v_limit integer := queues_claim_limit_{{work}}(p_lane, p_limit, p_lease);
     v_absent uuid[] := queues_absent_drainers_{{work}}(p_lease);
+    v_is_cancellable constant boolean := '{{work}}' = 'wh_inbox';
     v_messages uuid[];
     v_expired uuid[];
+    v_claimed_before uuid[];
 BEGIN
-    SELECT array_agg(due.message_id), array_agg(due.message_id) FILTER (WHERE due.is_expired)
-      INTO v_messages, v_expired
-      FROM (SELECT w.{{id}} AS message_id, w.lease_token IS NOT NULL AS is_expired
+    SELECT array_agg(due.message_id), array_agg(due.message_id) FILTER (WHERE due.is_expired),
+           array_agg(due.message_id) FILTER (WHERE v_is_cancellable AND due.was_claimed)
+      INTO v_messages, v_expired, v_claimed_before
+      FROM (SELECT w.{{id}} AS message_id, w.lease_token IS NOT NULL AS is_expired, w.instance_id IS NOT NULL AS was_claimed
               FROM {{work}} w
              WHERE w.stream_id IS NULL AND w.processed_at IS NULL
                AND ({{lane}}, w.scheduled_for, w.position) > (p_lane, p_after_due, p_after_position)
@@ -243,6 +256,9 @@ BEGIN
     IF v_expired IS NOT NULL THEN
         PERFORM queues_log_expired_{{work}}(p_queue, v_expired, p_log_mode);
         PERFORM queues_count_expired_{{work}}(v_expired);
+    END IF;
+    IF v_claimed_before IS NOT NULL THEN
+        PERFORM queues_count_lost_claims_{{work}}(v_claimed_before);
     END IF;
     -- The subquery hides the array from the planner, which would otherwise estimate each element separately.
     RETURN QUERY
@@ -277,6 +293,7 @@ DECLARE
     v_streams uuid[];
     v_messages uuid[];
     v_expired uuid[];
+    v_claimed_before uuid[];
 BEGIN
     WHILE v_messages IS NULL LOOP
         IF v_examined >= 1000 THEN
@@ -295,17 +312,22 @@ BEGIN
         v_examined := v_examined + cardinality(v_candidates);
 
         -- A message that cannot run also stops those behind it. Under an expired lease, the message that can have been
-        -- running is the first one, even if an operator has stopped it since.
+        -- running is the first one, even if an operator has stopped it since. In the inbox, its row tells whether the
+        -- lease covered it. If not, a transaction that cancels the message may have locked it, so it must not be updated.
         SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
-               array_agg(m.message_id) FILTER (WHERE s.lease_token IS NOT NULL AND m.number = 1),
+               array_agg(m.message_id) FILTER (
+                   WHERE s.lease_token IS NOT NULL AND m.number = 1 AND (m.was_claimed OR NOT v_is_cancellable)),
+               array_agg(m.message_id) FILTER (WHERE v_is_cancellable AND m.can_run AND m.was_claimed),
                array_agg(s.stream_id) FILTER (WHERE m.number = 1 AND m.is_ready AND NOT m.can_run)
-          INTO v_messages, v_streams, v_expired, v_postponed
+          INTO v_messages, v_streams, v_expired, v_claimed_before, v_postponed
           FROM wh_streams s CROSS JOIN LATERAL (
-               SELECT head.message_id, head.is_stopped, head.is_ready, row_number() OVER earlier AS number,
+               SELECT head.message_id, head.is_stopped, head.is_ready, head.was_claimed, row_number() OVER earlier AS number,
                       bool_and(head.is_ready AND (NOT v_is_cancellable OR EXISTS (
                           SELECT FROM {{work}} w WHERE w.{{id}} = head.message_id FOR UPDATE SKIP LOCKED
                       ))) OVER earlier AS can_run
                  FROM (SELECT w.{{id}} AS message_id, w.position, w.scheduled_for >= queues_never() AS is_stopped,
+                              -- A claim by version 0.5.0 has set no instance_id, but it may have recorded a start.
+                              w.instance_id IS NOT NULL OR w.started_at IS NOT NULL AS was_claimed,
                               {{lane}} = p_lane AND w.scheduled_for <= v_now - p_overdue
                               AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS is_ready
                          FROM {{work}} w
@@ -329,6 +351,9 @@ BEGIN
         END IF;
     END LOOP;
 
+    IF v_claimed_before IS NOT NULL THEN
+        PERFORM queues_count_lost_claims_{{work}}(v_claimed_before);
+    END IF;
     UPDATE wh_streams s SET lease_token = p_token, lease_expiry = v_now + p_lease, instance_id = p_instance
      WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_streams)::uuid[]);
     RETURN QUERY

@@ -13,7 +13,7 @@ from deadletters.models import DeadLetter
 from queues import Delay, InvalidMessage, append_event, cancel, handles, on_dead_letter, publish, send
 from queues.core.sources import INBOX, Queue
 from queues.db import execute
-from queues.models import InboxMessage, PerspectiveEvent, SeenMessage, Stream
+from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveEvent, SeenMessage, Stream
 from queues.store import controls
 from queues.store.counters import get_counters
 from tests.support.claims import claim_messages
@@ -147,6 +147,69 @@ def test_release_of_a_lost_lease_keeps_the_new_claim(expire_leases):
     lost_lease.release([receipt.message_id], [rows[0].stream_id])
 
     assert_is_kept(receipt)
+
+
+def claim_and_release():
+    rows, lease = claim_messages(Queue(INBOX))
+    lease.release([row.message_id for row in rows], {row.stream_id for row in rows} - {None})
+
+
+def test_later_message_of_an_expired_claim_is_kept_after_another_worker_releases_it(handled, expire_leases):
+    ids = [send("test.A", n, stream="s", max_attempts=1).message_id for n in range(3)]
+    claim(limit=2)  # With batch_commit, both handlers can run before the first message is deleted.
+    expire_leases()
+
+    claim_and_release()
+
+    assert_is_kept(ids[1])
+    assert cancel(ids[2])
+    drain()
+    assert handled == [0, 1]
+
+
+@with_and_without_stream
+def test_message_of_a_revoked_claim_is_kept_after_another_worker_releases_it(handled, stream):
+    message_id = send("test.A", 1, stream=stream, max_attempts=1).message_id
+    claim()
+    controls.stop(INBOX, message_id)
+    controls.run_now(INBOX, message_id)
+
+    claim_and_release()
+
+    assert_is_kept(message_id)
+    drain()
+    assert handled == [1]
+
+
+def claim_and_acknowledge_without_releasing_the_stream():
+    (row,), lease = claim_messages(Queue(INBOX), limit=1)
+    lease.record(succeeded=[row.message_id], retries=[], stream_ids={row.stream_id})
+
+
+def test_expired_lease_does_not_count_against_a_message_that_it_never_claimed(expire_leases):
+    send("test.A", 1, stream="s")
+    receipt = send("test.A", 2, stream="s")
+    claim_and_acknowledge_without_releasing_the_stream()
+    expire_leases()
+
+    claim_and_release()
+
+    assert not DeliveryLogEntry.objects.filter(message_id=receipt.message_id).exists()
+    assert cancel(receipt)
+
+
+@with_commits
+def test_expired_lease_does_not_make_a_claim_wait_for_a_cancellation(expire_leases):
+    send("test.A", 1, stream="s")
+    receipt = send("test.A", 2, stream="s")
+    claim_and_acknowledge_without_releasing_the_stream()
+    expire_leases()
+
+    with cancel_in_open_transaction(receipt), transaction.atomic():
+        execute("SET LOCAL lock_timeout = '1s'")
+        other = send("test.A", 3, stream="a")
+
+        assert claim() == [other.message_id]
 
 
 @with_and_without_stream

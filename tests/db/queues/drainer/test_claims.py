@@ -44,12 +44,23 @@ def test_claim_is_exclusive_until_its_lease_expires(work, stream):
 
 def test_released_messages_are_due_at_once_and_use_no_attempt(work):
     message_ids = [work.put(stream="s"), work.put(stream="s"), work.put(attempts=4)]
-    work.claim()[1].release_all()
+    claimed, lease = work.claim()
+    lease.release(message_ids, [claimed[0].stream_id])
 
     rows, _ = work.claim()
 
     assert get_ids(rows) == message_ids
     assert [(row.attempts, row.releases, row.suspect) for row in rows] == [(0, 0, False)] * 2 + [(4, 0, False)]
+
+
+def test_release_of_a_whole_lease_uses_no_attempt(work):
+    message_ids = [work.put(stream="s"), work.put(stream="s"), work.put(attempts=4)]
+    work.claim()[1].release_all()
+
+    rows, _ = work.claim()
+
+    assert get_ids(rows) == message_ids
+    assert [(row.attempts - row.releases, row.suspect) for row in rows] == [(0, False)] * 2 + [(4, False)]
 
 
 @with_and_without_stream

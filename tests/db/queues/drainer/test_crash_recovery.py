@@ -332,7 +332,9 @@ def test_expired_stream_lease_counts_only_for_the_first_message(work):
     work.expire_leases()
     work.claim()
 
-    assert get_counters(work) == [(1, 0, True), (0, 0, False)]
+    # The inbox remembers in a refunded attempt that the second message may have run, so that it cannot be cancelled.
+    refunded = int(work.source == INBOX)
+    assert get_counters(work) == [(1, 0, True), (refunded, refunded, False)]
 
 
 def test_crash_is_remembered_when_the_next_claim_is_released(work):
