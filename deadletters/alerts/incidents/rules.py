@@ -19,6 +19,11 @@ CLUSTER_WINDOW = timedelta(hours=1)
 """Failures count towards the same emergency if they began within this time of each other."""
 EMERGENCY_SIZE = 100
 """The number of `Terminal` letters, or of messages in a blocked stream, that makes an emergency."""
+CONSECUTIVE_FAILURES = 5
+"""For a handler with its own backoff, this many messages must fail in a row before the whole type counts as down.
+
+Fewer could easily all be for one endpoint, because one event often sends it several.
+"""
 JOIN_PAGE_WITHIN = timedelta(minutes=5)
 DAY = timedelta(days=1)
 COUNTS_TRUSTED_FOR = DAY
@@ -51,7 +56,7 @@ def decide(all_facts: Sequence[IncidentFacts], context: Context) -> dict[UUID, V
         incident = facts.incident
         if not is_in_scope(incident, context.rule):
             verdicts[incident.pk] = Verdict(Severity.NONE)
-        elif incident.emergency and _is_unresolved(facts):
+        elif incident.emergency and _is_unresolved(facts, context):
             verdicts[incident.pk] = Verdict(Severity.EMERGENCY, Emergency(incident.emergency))
         else:
             verdicts[incident.pk] = Verdict(_get_severity(facts, context))
@@ -70,10 +75,14 @@ def is_in_scope(incident: Incident, rule: AlertRule) -> bool:
     return rule.scope != IncidentScope.NEW or incident.is_new_error or incident.is_regression
 
 
-def _is_unresolved(facts: IncidentFacts) -> bool:
+def _is_unresolved(facts: IncidentFacts, context: Context) -> bool:
     """Return True if an emergency still has work, whether or not it would become an emergency now."""
     if facts.incident.category == IncidentCategory.NOT_DRAINED:
         return facts.lane.has_due_work and not facts.lane.has_succeeded_since(facts.incident.started_at)
+    is_outage = facts.incident.emergency == Emergency.OUTAGE
+    if is_outage and facts.lane.has_succeeded_since(context.now - context.rule.outage_time):
+        # Messages with their own backoff page only while nothing succeeds, and can wait for hours after that has ended.
+        return any(not cohort.has_own_backoff for cohort in facts.open_cohorts)
     return bool(facts.open_cohorts)
 
 
@@ -221,8 +230,9 @@ def _is_whole_lane_down(failing: Sequence[Cohort], lane: LaneFacts, context: Con
         started_at = min(cohort.failing_since for cohort in cohorts)
     if started_at > cutoff:
         return False
-    was_succeeding = lane.has_succeeded_since(started_at - rule.outage_time)
-    return len(times) + blocked_messages >= rule.emergency_threshold or not was_succeeding
+    if rule.emergency_threshold == 1 or not lane.has_succeeded_since(started_at - DAY):
+        return True  # Every message matters, or the type is too quiet to tell one endpoint from all of them.
+    return len(times) + blocked_messages >= max(rule.emergency_threshold, CONSECUTIVE_FAILURES)
 
 
 def _blocks_many(cohort: Cohort) -> bool:

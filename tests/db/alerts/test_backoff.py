@@ -70,6 +70,41 @@ def test_endpoint_that_is_down_for_hours_pages_nobody_even_in_a_quiet_night(time
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("stream", [None, "endpoint-1"])
+def test_few_messages_for_one_endpoint_just_before_a_quiet_night_page_nobody(timeline, traffic, stream):
+    run(traffic, HOUR, None, step=30)
+    run(traffic, 1, OUTAGE, OUTAGE, OUTAGE, step=1, stream=stream)
+
+    run(traffic, 4 * HOUR, step=HOUR)
+
+    assert timeline.get_titles() == [STARTED]
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.slow
+def test_only_message_of_a_quiet_night_pages_nobody(timeline, traffic):
+    timeline.wait(3 * HOUR)
+    traffic.send(WEBHOOK, OUTAGE)
+
+    run(traffic, 3 * HOUR, step=HOUR)
+
+    assert timeline.get_pages() == []
+
+
+@pytest.mark.slow
+def test_page_resolves_when_other_messages_succeed_again(timeline, traffic):
+    run(traffic, 80, OUTAGE, step=10)
+    assert timeline.get_pages() == [(HOUR, "trigger")]
+    announced = timeline.get_titles()
+
+    run(traffic, 30, None, step=10)
+    run(traffic, 3 * HOUR, step=HOUR)
+
+    assert [action for _minute, action in timeline.get_pages()] == ["trigger", "resolve"]
+    assert timeline.get_titles() == announced  # The incident goes on, because its messages are still waiting.
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", [None, "all"])
 def test_outage_of_the_whole_type_pages_after_an_hour_although_an_endpoint_was_already_down(timeline, traffic, stream):
     run(traffic, 2 * HOUR, OUTAGE, None, step=30)
@@ -100,9 +135,9 @@ def test_single_message_of_an_idle_type_pages_after_an_hour(timeline, traffic):
 def test_message_pages_once_it_has_used_all_its_attempts(timeline, traffic):
     traffic.send(WEBHOOK, OUTAGE, max_attempts=3)
 
-    run(traffic, 280, None, step=70)
+    run(traffic, 350, None, step=70)
 
-    assert timeline.get_pages() == [(210, "trigger")]
+    assert timeline.get_pages() == [(210, "trigger")]  # The successes of other messages do not resolve this page.
 
 
 @pytest.mark.slow
