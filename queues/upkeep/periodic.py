@@ -17,7 +17,7 @@ from functools import partial
 
 from django.db import Error, connection, connections
 from django.db.models import Case, F, Q, QuerySet, Value, When
-from django.db.models.functions import Now
+from django.db.models.functions import Greatest, Now
 
 from queues.conf import conf
 from queues.db import use_unpooled_connection
@@ -45,6 +45,8 @@ BEAT_PATIENCE = timedelta(minutes=2)
 STAND_IN_GRACE = timedelta(minutes=1)
 """Beat counts as stopped once they have done so for this long. After an outage, it may reconnect later than they do."""
 LEASE = timedelta(seconds=15)
+UNRENEWED_LEASE = timedelta(minutes=3)
+"""The lease of all work in a process while urgent work occupies the connection on which leases are renewed."""
 MAX_INTERRUPTIONS = 2
 """Work that was interrupted this often in a row may be killing its process, and no longer runs beside handlers."""
 MAX_ERROR_LENGTH = 1_000
@@ -321,10 +323,18 @@ def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
         else:
             runs[state.work.name].set_result(None)
     if urgent:
-        with suppress(NoFreeConnection), connect_for_short_queries():
-            _run_each(urgent, runs)
-    for state in urgent:  # Only work that found no connection remains.
+        with suppress(Error), connect_for_short_queries():
+            _run_without_renewals(urgent, runs)
+    for state in urgent:  # Only work that found no working connection remains.
         runs[state.work.name].set_result(None)
+
+
+def _run_without_renewals(waiting: deque[WorkState], runs: Runs) -> None:
+    """Run work on the connection that renews leases. Long leases keep other processes from taking over meanwhile."""
+    slow_work = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
+    slow_work.update(lease_expiry=Now() + UNRENEWED_LEASE)
+    _run_each(waiting, runs, lease=UNRENEWED_LEASE)
+    slow_work.update(lease_expiry=Now() + LEASE)
 
 
 def _take_each(waiting: deque[WorkState]) -> Iterator[WorkState]:
@@ -334,13 +344,13 @@ def _take_each(waiting: deque[WorkState]) -> Iterator[WorkState]:
             yield waiting.popleft()
 
 
-def _run_each(waiting: deque[WorkState], runs: Runs) -> None:
+def _run_each(waiting: deque[WorkState], runs: Runs, *, lease: timedelta | None = None) -> None:
     for state in _take_each(waiting):
         name, result = state.work.name, None
         entry = (runs[name], time.monotonic())
         if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
             try:
-                result = _run(state)
+                result = _run(state, lease or LEASE)
             except Exception as error:
                 result = _report(name, error)
             finally:
@@ -348,7 +358,7 @@ def _run_each(waiting: deque[WorkState], runs: Runs) -> None:
         runs[name].set_result(result)
 
 
-def _run(state: WorkState) -> str | None:
+def _run(state: WorkState, lease: timedelta) -> str | None:
     """Take the lease, run the work and record the result."""
     work, started_at = state.work, state.now
     rows = DueWork.objects.filter(name=work.name)
@@ -359,7 +369,7 @@ def _run(state: WorkState) -> str | None:
         return "" if unchanged.update(started_at=started_at, due_at=next_at, **success) else None
     # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
     if not unchanged.update(
-        started_at=started_at, due_at=started_at, lease_expiry=Now() + LEASE, interruptions=state.interruptions
+        started_at=started_at, due_at=started_at, lease_expiry=Now() + lease, interruptions=state.interruptions
     ):
         return None
     leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
@@ -389,7 +399,7 @@ def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
     deadline = time.monotonic() + MAX_RUN_SECONDS
     while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
         with suppress(Error), connect_for_short_queries():
-            leased.update(lease_expiry=Now() + LEASE)
+            leased.update(lease_expiry=Greatest("lease_expiry", Now() + LEASE))
 
 
 def _report(name: str, error: BaseException) -> str:

@@ -172,6 +172,29 @@ def test_only_urgent_work_runs_while_hanging_work_has_every_connection(
     assert calls == [*imports, "alerts", "retention"]
 
 
+@pytest.mark.django_db(transaction=True)
+def test_leases_outlast_urgent_work_that_occupies_the_connection_for_renewals(add_work, calls, configure):
+    configure(MAX_CONNECTIONS=4)
+    import_may_end, grouping_may_end, runs = threading.Event(), threading.Event(), {}
+    expiring = DueWork.objects.filter(lease_expiry__lte=Now() + periodic.LEASE).values_list("name", flat=True)
+    try:
+        add_work("import", function=lambda: not import_may_end.wait())
+        runs |= periodic.run_due(patience=0)
+        eventually(partial(calls.count, "import"), "the import starts")
+        add_work("grouping", function=lambda: not grouping_may_end.wait(), is_urgent=True)
+        runs |= periodic.run_due(patience=0)
+        eventually(partial(calls.count, "grouping"), "the urgent work starts")
+
+        assert list(expiring.all()) == []
+
+        grouping_may_end.set()
+        eventually(lambda: list(expiring.all()) == ["import"], "the import has an ordinary lease again")
+    finally:
+        import_may_end.set()
+        grouping_may_end.set()
+        wait(runs.values(), TIMEOUT)
+
+
 def test_needed_work_comes_before_the_next_part_of_a_backlog(add_work, calls):
     add_work("index", 3, is_needed=lambda: Q(name="index"))
     add_work("backlog", 2, lambda: True)
