@@ -11,14 +11,16 @@ from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, drainer, handles, projects, publish, send, send_many
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.db import fetch_value
 from queues.drainer.threads import close_threads
 from queues.models import CounterDelta, CounterTotal, InboxMessage
 from queues.perspectives import subscribe
 from queues.store.counters import Counters, get_counters, roll_up
 from tests.support.draining import drain
 from tests.support.factories import create_letter
-from tests.support.locking import run_concurrently
+from tests.support.locking import open_connection, run_concurrently
 from tests.support.rows import move_with_sql
+from tests.support.threads import drain_threaded
 
 
 def assert_counters_match_rows():
@@ -320,3 +322,36 @@ def test_drains_of_a_process_roll_up_once_per_poll_interval(configure):
 
     assert CounterTotal.objects.get().succeeded == 1
     assert get_counters()[INBOX].succeeded == 3
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("handlers")
+def test_drain_behind_a_backup_rolls_up_one_batch_although_messages_keep_arriving(configure, monkeypatch, sql):
+    configure(POLL_INTERVAL_SECONDS=3600)
+    handles("test.N")(lambda message: None)
+    batches = []
+
+    def send_during_each_batch(*arguments):
+        batches.append(fetch_value(*arguments))
+        if len(batches) < 20:
+            send("test.N", 0)
+        return batches[-1]
+
+    with open_connection() as backup:
+        backup.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        backup.execute("SELECT FROM queues_counter_deltas")
+        sql(
+            "INSERT INTO queues_counter_deltas (source, sent, succeeded) "
+            "SELECT %s, 1, 1 FROM generate_series(1, 67000)",
+            INBOX,
+        )
+        roll_up()
+        monkeypatch.setattr("queues.store.counters.fetch_value", send_during_each_batch)
+        send_many([NewMessage(type="test.N", payload=number) for number in range(30)])
+
+        assert drain_threaded().counts == {"success": 30}
+
+        assert len(batches) == 1
+        assert get_counters()[INBOX] == Counters(sent=67_031, succeeded=67_030)
+        assert backup.execute("SELECT count(*) FROM wh_inbox").fetchone() == (0,)  # The snapshot is still open.
