@@ -3,6 +3,7 @@
 A lane is a message type, destination or perspective. A drainer schedules its lanes independently of each other.
 """
 
+import threading
 from collections import deque
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -29,7 +30,9 @@ class Lane:
         handler: None if no worker handles the lane, in which case its overdue messages are dead-lettered.
         due: The kinds of claim that the last poll found work for. They take turns.
         ready: Claimed jobs that no worker thread has taken yet.
-        workers: The threads that are executing jobs of this lane.
+        workers: The threads that are executing jobs of this lane, or waiting for a connection to do so.
+        job_requests: An event for each worker that has got a connection after its job was released. The drain loop
+            claims a message for that worker, and then sets the event.
         seconds_per_message: A moving average of recent deliveries, or None before the first.
         longest_seconds: The longest time for which one of the lane's claims has occupied the process.
         last_claimed: The next claim starts after this row, which skips the index entries of deleted rows.
@@ -41,6 +44,7 @@ class Lane:
     due: deque[ClaimKind] = field(default_factory=deque)
     ready: deque["Job"] = field(default_factory=deque)
     workers: set[Future[object]] = field(default_factory=set)
+    job_requests: deque[threading.Event] = field(default_factory=deque)
     seconds_per_message: float | None = None
     longest_seconds: float = 0
     last_claimed: ClaimedMessage | None = None

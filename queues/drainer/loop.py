@@ -43,6 +43,8 @@ STEP_SECONDS = 0.025
 """The longest wait between two iterations of the loop, and so between two batches of acknowledgements."""
 POLL_SECONDS = 0.1
 """How often a busy drainer looks for other lanes with due messages."""
+JOB_REQUEST_SECONDS = 1
+"""How long a worker that has a connection waits for the drain loop to claim a message for it."""
 MAX_PARALLEL_DESTINATIONS = 16
 POOL_CLOSE_DELAY_SECONDS = 5
 """How long workers wait for an unreachable database before their drain gives up."""
@@ -280,7 +282,8 @@ class Timer:
 class ThreadedDrain(Drain):
     """A drain that executes each lane on its own worker threads.
 
-    Only `work` and `work_alone` run on those threads. They take jobs from a deque and append them to `finished`.
+    Only `work`, `work_alone` and `wait_for_connection` run on those threads. They take jobs from a deque and append
+    them to `finished`.
     """
 
     def __init__(
@@ -431,7 +434,8 @@ class ThreadedDrain(Drain):
             if claim.lane.workers:
                 claim.lane.longest_seconds = max(claim.lane.longest_seconds, time.monotonic() - claim.claimed_at)
 
-        for lane in self.threads.usage.sort(lane for lane in self.lanes.values() if lane.due or lane.ready):
+        with_work = [lane for lane in self.lanes.values() if lane.due or lane.ready or lane.job_requests]
+        for lane in self.threads.usage.sort(with_work):
             if self.is_stopping():
                 break
             self.schedule_lane(lane)
@@ -444,10 +448,13 @@ class ThreadedDrain(Drain):
     def schedule_lane(self, lane: Lane) -> None:
         """Claim messages for a lane if it may, and start workers for its ready jobs."""
         idle_workers = self.count_idle_workers(lane)
-        if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
+        job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
+        if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers + len(job_requests))):
             self.fill_lane(lane, limit)
-        for _ in range(min(idle_workers, len(lane.ready))):
+        for _ in range(min(idle_workers, len(lane.ready) - len(job_requests))):
             self.start_worker(lane, partial(self.work, lane, lane.ready))
+        for request in job_requests:
+            request.set()
 
     def fill_lane(self, lane: Lane, limit: int) -> None:
         """Claim up to `limit` messages for a lane, and set aside the jobs that must run alone."""
@@ -501,9 +508,11 @@ class ThreadedDrain(Drain):
         # therefore saves a checkout from the pool and its health check.
         session = Session(self.threads.reset_sql, pooled=True, keep_open=lane.is_atomic)
         session.close_old_connections()
-        # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.
-        turn = Timer(1)
         try:
+            if lane.is_atomic:
+                self.wait_for_connection(lane, session, jobs)
+            # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.
+            turn = Timer(1)
             while not turn.is_due():
                 try:
                     job = jobs.popleft()
@@ -518,6 +527,20 @@ class ThreadedDrain(Drain):
                     self.finished.append(job)
         finally:
             session.connection.close()
+
+    def wait_for_connection(self, lane: Lane, session: Session, jobs: deque[Job]) -> None:
+        """Connect before taking a job, because non-atomic handlers can occupy the whole pool for minutes.
+
+        Meanwhile, the drain loop releases the job to other processes. The worker then asks for another one. If it
+        returned the connection instead, a lane could lose every turn to those handlers.
+        """
+        started = time.monotonic()
+        session.connection.ensure_connection()
+        has_waited = time.monotonic() - started >= tuning.RELEASE_UNSTARTED_SECONDS / 2
+        if has_waited and not jobs:
+            request = threading.Event()
+            lane.job_requests.append(request)
+            request.wait(JOB_REQUEST_SECONDS)
 
     def work_alone(self, lane: Lane, jobs: deque[Job]) -> None:
         """Execute jobs for one turn, and release the rest so that other lanes and drainers are not held up."""

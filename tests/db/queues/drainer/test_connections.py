@@ -14,6 +14,7 @@ from django.db import connection
 from deadletters.alerts import channels
 from deadletters.models import AlertRule, DeadLetter
 from queues import NewMessage, handles, publish, send, send_many
+from queues.core import tuning
 from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.sources import SOURCES
 from queues.db import fetch_value
@@ -199,6 +200,58 @@ def test_wait_for_a_connection_uses_neither_an_attempt_nor_the_time_limit(config
         assert attempts == []
 
     assert attempts == [1]
+    assert not DeadLetter.objects.exists()
+
+
+def count_waiting_for_a_connection():
+    return database.create_pooled_connection().pool.get_stats()["requests_waiting"]
+
+
+def test_message_is_left_to_other_processes_while_its_worker_waits_for_a_connection(configure, monkeypatch):
+    configure(MAX_CONNECTIONS=4)
+    monkeypatch.setattr(tuning, "RELEASE_UNSTARTED_SECONDS", 0.5)
+    calls = []
+    handles("test.N")(lambda message: calls.append(message.meta.attempts))
+
+    with drain_beside_slow_handler(atomic=False):
+        message = InboxMessage.objects.filter(pk=send("test.N", 0).message_id)
+        eventually(count_waiting_for_a_connection, "a worker waits for the connection")
+        eventually(message.filter(lease_token=None).exists, "the message is released")
+
+    assert calls == [1]
+
+
+@pytest.mark.slow
+def test_atomic_type_gets_its_turn_among_slow_non_atomic_handlers(configure, monkeypatch):
+    configure(MAX_CONNECTIONS=4)
+    monkeypatch.setattr(tuning, "RELEASE_UNSTARTED_SECONDS", 0.2)
+    calls = []
+    handles("test.N")(lambda message: calls.append("atomic"))
+
+    @handles("test.Report", atomic=False, concurrency=2)
+    def report(message):
+        connection.ensure_connection()
+        if not calls:
+            send("test.N", 0)
+        calls.append("report")
+        time.sleep(0.6)  # Longer than a claimed message waits for its worker.
+
+    send_many([NewMessage(type="test.Report", payload=number) for number in range(8)])
+
+    assert drain_threaded().counts == {"success": 9}
+    assert calls[-1] == "report"
+
+
+@pytest.mark.slow
+def test_non_atomic_handler_that_gets_no_connection_keeps_its_attempt(configure):
+    configure(MAX_CONNECTIONS=4, TIME_LIMIT_SECONDS=1)  # The pool's timeout has the same value.
+    handles("test.Mail", atomic=False, max_attempts=2, time_limit=600)(lambda message: InboxMessage.objects.count())
+
+    with drain_beside_slow_handler():
+        message = InboxMessage.objects.filter(pk=send("test.Mail", 0).message_id)
+        eventually(message.filter(attempts__gte=2, releases__gte=2).exists, "two waits for a connection have timed out")
+
+    assert not InboxMessage.objects.exists()
     assert not DeadLetter.objects.exists()
 
 
