@@ -11,7 +11,6 @@ import psycopg
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, Error, connections, reset_queries
 from django.db.utils import load_backend
-from psycopg_pool import PoolTimeout
 
 from deadletters.common.failures.chain import walk
 from deadletters.common.failures.codes import get_sqlstate
@@ -21,7 +20,7 @@ from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
 from queues.db import create_connection, fetch_value, use_unpooled_connection
 from queues.drainer.delivery import running_delivery
-from queues.workers.connections import IDLE_SECONDS, NoFreeConnection, count_handler_connections
+from queues.workers.connections import IDLE_SECONDS, count_handler_connections
 
 MAX_TIMEOUT_MS = 2**31 - 1
 
@@ -52,11 +51,6 @@ def is_connection_error(error: BaseException) -> bool:
     return False
 
 
-def is_pool_timeout(error: BaseException) -> bool:
-    """Return True if the error or one of its causes says that a handler got no connection from the worker's pool."""
-    return any(safe_isinstance(exception, NoFreeConnection) for exception in walk(error))
-
-
 def get_server_start() -> float:
     """Return when PostgreSQL started, in seconds since the epoch on this host's clock."""
     uptime = fetch_value("SELECT extract(epoch FROM clock_timestamp() - pg_postmaster_start_time())")
@@ -82,8 +76,6 @@ class PauseTimeLimitMixin:
         delivery.deadline = math.inf
         try:
             return connect(conn_params)
-        except PoolTimeout as error:
-            raise NoFreeConnection("No database connection of this worker process became free in time.") from error
         finally:
             delivery.deadline = time.monotonic() + remaining
 

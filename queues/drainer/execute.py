@@ -17,7 +17,7 @@ from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisu
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import counts, dispatch, record, sentry
 from queues.drainer.crash_journal import State
-from queues.drainer.database import Session, is_connection_error, is_pool_timeout
+from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result, failure_observer, running_delivery
 from queues.drainer.lanes import Job
 from queues.logs import get_logger
@@ -208,9 +208,7 @@ class JobRunner:
         delivery.deadline = max(delivery.deadline or time.monotonic() + self.time_limit, time.monotonic())
         result = delivery.failed(error, classifiers())
         result.exception = error if failure_observer.get() else None
-        if result.kind is OutcomeKind.FAILURE and delivery.may_repeat and is_pool_timeout(error):
-            result = delivery.interrupted(result)  # Other handlers had every connection.
-        elif result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
+        if result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
             result.may_be_outage = bool(result.timeout) or self.session.is_broken or is_connection_error(error)
             if self.session.is_broken and not delivery.may_repeat:
                 result = delivery.unconfirmed(result)

@@ -22,7 +22,7 @@ EMERGENCY_SIZE = 100
 CONSECUTIVE_FAILURES = 5
 """For a handler with its own backoff, this many messages must fail in a row before the whole type counts as down.
 
-Fewer could easily all be for one endpoint, because one event often sends it several.
+Fewer failures could all belong to one dead endpoint, because one event often causes several messages for an endpoint.
 """
 JOIN_PAGE_WITHIN = timedelta(minutes=5)
 DAY = timedelta(days=1)
@@ -81,7 +81,7 @@ def _is_unresolved(facts: IncidentFacts, context: Context) -> bool:
         return facts.lane.has_due_work and not facts.lane.has_succeeded_since(facts.incident.started_at)
     is_outage = facts.incident.emergency == Emergency.OUTAGE
     if is_outage and facts.lane.has_succeeded_since(context.now - context.rule.outage_time):
-        # Messages with their own backoff page only while nothing succeeds, and can wait for hours after that has ended.
+        # Messages with their own backoff page only while nothing succeeds, but can wait for hours after the outage.
         return any(not cohort.has_own_backoff for cohort in facts.open_cohorts)
     return bool(facts.open_cohorts)
 
@@ -91,6 +91,7 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
     threshold = context.rule.emergency_threshold
     with_errors = _find_clusters(candidates, IncidentCategory.ERROR, threshold, context.now)
     with_terminal_letters = _find_clusters(candidates, IncidentCategory.TERMINAL, EMERGENCY_SIZE, context.now)
+    with_lane_outage = _find_outage_of_whole_lane(candidates, context)
     emergencies = {}
     for facts in candidates:
         incident = facts.incident
@@ -101,7 +102,7 @@ def _find_emergencies(candidates: Sequence[IncidentFacts], context: Context) -> 
             emergencies[incident.pk] = Emergency.ERRORS
         elif incident.pk in with_terminal_letters:
             emergencies[incident.pk] = Emergency.TERMINAL_LETTERS
-        elif _is_long_outage(failing, facts.lane, context) or _is_whole_lane_down(failing, facts.lane, context):
+        elif _is_long_outage(failing, facts.lane, context) or incident.pk in with_lane_outage:
             emergencies[incident.pk] = Emergency.OUTAGE
         elif any(_blocks_many(cohort) for cohort in failing):
             emergencies[incident.pk] = Emergency.BLOCKED
@@ -200,19 +201,36 @@ def _is_long_outage(failing: Sequence[Cohort], lane: LaneFacts, context: Context
     return min(times) <= cutoff and max(times) > cutoff - COUNTS_TRUSTED_FOR
 
 
-def _is_whole_lane_down(failing: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
+def _find_outage_of_whole_lane(candidates: Sequence[IncidentFacts], context: Context) -> set[UUID]:
+    """Return the incidents of a lane whose messages wait with their own backoff, if the whole lane is down.
+
+    The incidents count together, because one outage often raises several errors.
+    """
+    lane = candidates[0].lane
+    cohorts, incident_ids = [], set()
+    for facts in candidates:
+        for cohort in facts.cohorts:
+            waits_out_outage = cohort.category is IncidentCategory.OUTAGE and cohort.has_own_backoff
+            if waits_out_outage and _list_lasting_failures(cohort, lane, context.now):
+                cohorts.append(cohort)
+                incident_ids.add(facts.incident.pk)
+    return incident_ids if _is_whole_lane_down(cohorts, lane, context) else set()
+
+
+def _is_whole_lane_down(cohorts: Sequence[Cohort], lane: LaneFacts, context: Context) -> bool:
     """Return True if an outage has kept a handler with its own backoff from any success for `rule.outage_time`.
 
     Such a handler expects some messages to fail for hours, like the webhooks of one endpoint. Their retries say nothing
     about the other endpoints, even in a night without successes. So only the messages that began to fail after the
-    lane's last success count. The exception is a long queue behind an older failure, whose messages are never tried.
+    lane's last success count. Messages that are blocked behind an earlier failure are never tried, so a long queue of
+    them counts too, but only after a day without a success.
     """
     rule = context.rule
     cutoff = context.now - rule.outage_time
     if lane.has_succeeded_since(cutoff):
         return False
-    cohorts = [each for each in failing if each.category is IncidentCategory.OUTAGE and each.has_own_backoff]
-    if any(cohort.failing_since <= cutoff and _has_long_queue(cohort) for cohort in cohorts):
+    has_long_queue = any(cohort.failing_since <= cutoff and _has_long_queue(cohort) for cohort in cohorts)
+    if has_long_queue and not lane.has_succeeded_since(context.now - DAY):
         return True
 
     times: list[datetime] = []

@@ -213,12 +213,25 @@ def test_scheduled_messages_are_neither_read_nor_reported(timeline, traffic, sql
 
 
 @pytest.mark.slow
-def test_long_queue_behind_an_outage_pages_only_once_nothing_else_succeeds(timeline, traffic):
+def test_long_queue_behind_an_outage_pages_only_after_a_day_without_a_success(timeline, traffic):
     for _ in range(100):
-        traffic.send(WEBHOOK, OUTAGE, stream="endpoint-1")
-    run(traffic, 2 * HOUR, None, step=40)
+        traffic.send(WEBHOOK, OUTAGE, stream="endpoint-1", max_attempts=100)
+    run(traffic, 40, None, step=40)
+    for _ in range(2):  # A quiet night has one other webhook every two hours.
+        run(traffic, 80, step=40)
+        run(traffic, 40, None, step=40)
+    run(traffic, DAY - 4 * HOUR, step=4 * HOUR)
     assert timeline.get_pages() == []
 
-    run(traffic, 80, step=40)
+    run(traffic, 6 * HOUR, step=2 * HOUR)
 
     assert [action for _minute, action in timeline.get_pages()] == ["trigger"]
+
+
+@pytest.mark.slow
+def test_outage_of_the_whole_type_with_several_errors_opens_one_page(timeline, traffic):
+    run(traffic, 20, GatewayError(502), GatewayError(503), TimeoutError(), step=10)
+
+    run(traffic, 2 * HOUR, step=20)
+
+    assert len(timeline.list_opened_pages()) == 1
