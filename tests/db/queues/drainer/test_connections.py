@@ -243,16 +243,20 @@ def test_atomic_type_gets_its_turn_among_slow_non_atomic_handlers(configure, mon
 
 
 @pytest.mark.slow
-def test_non_atomic_handler_that_gets_no_connection_keeps_its_attempt(configure):
+def test_non_atomic_handler_that_gets_no_connection_is_not_started_beyond_its_cap(configure):
     configure(MAX_CONNECTIONS=4, TIME_LIMIT_SECONDS=1)  # The pool's timeout has the same value.
-    handles("test.Mail", atomic=False, max_attempts=2, time_limit=600)(lambda message: InboxMessage.objects.count())
+    sent_mails = []
+
+    @handles("test.Mail", atomic=False, max_attempts=2, backoff=0.01, time_limit=600)
+    def send_mail(message):
+        sent_mails.append(message.id)
+        InboxMessage.objects.count()
 
     with drain_beside_slow_handler():
-        message = InboxMessage.objects.filter(pk=send("test.Mail", 0).message_id)
-        eventually(message.filter(attempts__gte=2, releases__gte=2).exists, "two waits for a connection have timed out")
+        send("test.Mail", 0)
+        eventually(DeadLetter.objects.exists, "both waits for a connection have timed out")
 
-    assert not InboxMessage.objects.exists()
-    assert not DeadLetter.objects.exists()
+    assert len(sent_mails) == 2
 
 
 @pytest.mark.slow
