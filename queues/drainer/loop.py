@@ -282,8 +282,8 @@ class Timer:
 class ThreadedDrain(Drain):
     """A drain that executes each lane on its own worker threads.
 
-    Only `work`, `work_alone` and `wait_for_connection` run on those threads. They take jobs from a deque and append
-    them to `finished`.
+    Only `work` and `work_alone` are started on those threads. They take jobs from a deque and append them to
+    `finished`.
     """
 
     def __init__(
@@ -510,7 +510,7 @@ class ThreadedDrain(Drain):
         session.close_old_connections()
         try:
             if lane.is_atomic:
-                self.wait_for_connection(lane, session, jobs)
+                self.connect_and_request_job(lane, session, jobs)
             # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.
             turn = Timer(1)
             while not turn.is_due():
@@ -528,11 +528,11 @@ class ThreadedDrain(Drain):
         finally:
             session.connection.close()
 
-    def wait_for_connection(self, lane: Lane, session: Session, jobs: deque[Job]) -> None:
+    def connect_and_request_job(self, lane: Lane, session: Session, jobs: deque[Job]) -> None:
         """Connect before taking a job, because non-atomic handlers can occupy the whole pool for minutes.
 
-        Meanwhile, the drain loop releases the job to other processes. The worker then asks for another one. If it
-        returned the connection instead, a lane could lose every turn to those handlers.
+        Meanwhile, the drain loop releases the job to other processes. The worker then keeps its connection and
+        requests another job. Otherwise its lane could lose every turn to those handlers.
         """
         started = time.monotonic()
         session.connection.ensure_connection()

@@ -27,8 +27,8 @@ class WorkRow(models.Model):
     Attributes:
         attempts: All attempts so far. `attempts - delays - releases` of them count towards `max_attempts`.
         delays: Attempts that ended with `Delay`.
-        releases: Attempts that were refunded because the message was not at fault. In the inbox, this includes one
-            attempt that may have been made under a revoked or expired claim.
+        releases: Attempts that were refunded because the message was not at fault. An inbox message that has no
+            attempts also gets a refunded one if its claim is revoked or expires, because its handler may have run.
         failing_since: When an attempt first failed. While it is set, the message is *retrying*. It is cleared when the
             handler raises `Delay`, and when an operator stops the message.
         backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due

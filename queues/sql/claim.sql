@@ -204,7 +204,8 @@ CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LA
      WHERE w.{{id}} = ANY (p_messages)
 $$;
 
--- Records a refunded attempt for inbox messages whose previous claim was revoked or has expired, if they have no attempt.
+-- Records a refunded attempt for inbox messages whose previous claim was revoked or has expired. Messages that already
+-- have an attempt are left unchanged.
 --
 -- That claim's worker may have called the handler, and only the message's instance_id shows this. The new claim replaces
 -- that value and its release clears it, so without the attempt, queues_cancel would report that the message never ran.
@@ -312,8 +313,8 @@ BEGIN
         v_examined := v_examined + cardinality(v_candidates);
 
         -- A message that cannot run also stops those behind it. Under an expired lease, the message that can have been
-        -- running is the first one, even if an operator has stopped it since. In the inbox, its row tells whether the
-        -- lease covered it. If not, a transaction that cancels the message may have locked it, so it must not be updated.
+        -- running is the first one, even if an operator has stopped it since. In the inbox, was_claimed tells whether
+        -- the lease covered that message. An unclaimed message must not be updated, because cancel() may have locked its row.
         SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
                array_agg(m.message_id) FILTER (
                    WHERE s.lease_token IS NOT NULL AND m.number = 1 AND (m.was_claimed OR NOT v_is_cancellable)),

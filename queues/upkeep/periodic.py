@@ -268,7 +268,7 @@ def start_runs(states: Sequence[WorkState], *, ignore_connection_limit: bool = F
 
 
 def wait_for_takeover() -> None:
-    """Wait until each current lease has ended, expired or been renewed. This takes LEASE at most."""
+    """Wait until the leases that expire within LEASE have ended, expired or been renewed."""
     leased = DueWork.objects.filter(lease_expiry__gt=Now(), lease_expiry__lte=Now() + LEASE)
     expiries = list(leased.values_list("lease_expiry", flat=True))
     while leased.filter(lease_expiry__in=expiries).exists():
@@ -322,11 +322,13 @@ def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
             urgent.append(state)
         else:
             runs[state.work.name].set_result(None)
-    if urgent:
-        with suppress(Error), connect_for_short_queries():
-            _run_without_renewals(urgent, runs)
-    for state in urgent:  # Only work that found no working connection remains.
-        runs[state.work.name].set_result(None)
+    try:
+        if urgent:
+            with suppress(NoFreeConnection), connect_for_short_queries():
+                _run_without_renewals(urgent, runs)
+    finally:
+        for state in urgent:  # Only work that has not started remains.
+            runs[state.work.name].set_result(None)
 
 
 def _run_without_renewals(waiting: deque[WorkState], runs: Runs) -> None:

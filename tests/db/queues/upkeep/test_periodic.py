@@ -162,7 +162,7 @@ def test_only_urgent_work_runs_while_hanging_work_has_every_connection(
         wait(periodic.run_due().values(), TIMEOUT)
 
         assert calls == [*imports, "alerts"]
-        first_expiry = expiry.get()
+        first_expiry = eventually(expiry.filter(lease_expiry__lte=Now() + periodic.LEASE).first, "the long lease ends")
         eventually(lambda: expiry.get() > first_expiry, "the lease is renewed")
     finally:
         gate.set()
