@@ -45,7 +45,7 @@ def test_claim_is_exclusive_until_its_lease_expires(work, stream):
 def test_released_messages_are_due_at_once_and_use_no_attempt(work):
     message_ids = [work.put(stream="s"), work.put(stream="s"), work.put(attempts=4)]
     claimed, lease = work.claim()
-    lease.release(message_ids, [claimed[0].stream_id])
+    lease.release(message_ids, {row.stream_id for row in claimed} - {None})
 
     rows, _ = work.claim()
 
