@@ -231,7 +231,7 @@ def _build_handler(message_type: str, function: Any, *, time_limit: Any, atomic:
     if time_limit is not None and type(time_limit) not in (int, float):
         raise InvalidSetting("time_limit", time_limit, "a number of seconds")
     limit = None if time_limit is None else timedelta(seconds=time_limit)
-    options["is_repeatable"] = options["max_attempts"] != 1
+    options["allows_automatic_recovery"] = options["max_attempts"] != 1
     return Handler(type=message_type, function=function, time_limit=limit, atomic=atomic, **options)
 
 

@@ -1,4 +1,4 @@
-"""Decide what follows an attempt, from the exception that the handler raised and the retry limits."""
+"""Classify the exception that a handler has raised. `attempts` then applies the retry limits that are defined here."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -209,38 +209,8 @@ class RetryLimits:
         return RetryLimits(max_attempts=max_attempts, max_delays=max_delays)
 
 
-def attempts_used(attempts: int, delays: int, releases: int) -> int:
-    """Return the attempts that count towards `max_attempts`, given the three counters of a message's row."""
-    return attempts - delays - releases
-
-
-def is_exhausted(used: int, limits: RetryLimits) -> bool:
-    return limits.max_attempts is not None and used >= limits.max_attempts
-
-
-@dataclass(frozen=True, kw_only=True)
-class AttemptOutcome:
-    """The outcome of an attempt that raised. `cause` is set if the message must be dead-lettered."""
-
-    kind: OutcomeKind
-    cause: Cause | None
-    reason: FailureReason
-    delay: timedelta | None = None
-
-
-def decide(
-    handling: ErrorHandling, *, attempts: int, delays: int, releases: int, limits: RetryLimits
-) -> AttemptOutcome:
-    """Apply the retry limits. `attempts` includes the current attempt; `delays` and `releases` do not."""
-    reason = handling.reason
-    if handling.action is ErrorAction.DELAY:
-        if limits.max_delays is not None and delays >= limits.max_delays:
-            return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=Cause.DELAY_CAP, reason=reason)
-        return AttemptOutcome(kind=OutcomeKind.DELAYED, cause=None, reason=reason, delay=handling.delay)
-    if handling.action is ErrorAction.TERMINAL:
-        return AttemptOutcome(kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=reason)
-    if not is_exhausted(attempts_used(attempts, delays, releases), limits):
-        return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=None, reason=reason)
-    if reason is FailureReason.UNKNOWN:
-        reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
-    return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=Cause.ATTEMPTS_EXHAUSTED, reason=reason)
+def get_stored_reason(classified: FailureReason, cause: Cause | None) -> FailureReason:
+    """Return the reason to store for a failed attempt. Reaching the cap is the reason only if no other is known."""
+    if cause is Cause.ATTEMPTS_EXHAUSTED and classified is FailureReason.UNKNOWN:
+        return FailureReason.MAX_ATTEMPTS_EXCEEDED
+    return classified

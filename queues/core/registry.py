@@ -46,7 +46,8 @@ class Handler:
     Attributes:
         backoff: The delays after the first and later failed attempts. If empty, the settings apply.
         hook_for: For a dead-letter hook, the watched type.
-        is_repeatable: If False, the failure of a single allowed attempt is terminal, so no default policy retries it.
+        allows_automatic_recovery: If False, the failure of a single allowed attempt is terminal, so no default policy
+            retries it.
     """
 
     type: str
@@ -60,7 +61,7 @@ class Handler:
     concurrency: int = 1
     after_death: AfterDeath = AfterDeath.CONTINUE
     hook_for: str | None = None
-    is_repeatable: bool = True
+    allows_automatic_recovery: bool = True
 
     def __post_init__(self) -> None:
         _check_name("type", self.type, MAX_NAME_LENGTH)

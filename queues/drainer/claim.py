@@ -11,6 +11,7 @@ from django.db import Error, connection
 
 from queues.conf import conf
 from queues.core import tuning
+from queues.core.attempts import Event
 from queues.drainer import dispatch, monitoring
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery
@@ -60,7 +61,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
         deliveries.append(Delivery(lease, row, lane.handler, limits, index, bodies.get(row.position)))
     # A message that was already started has lost its worker. Without attempts left, dead-lettering reports that.
     interrupted = [delivery for delivery in deliveries if delivery.row.was_started and not delivery.is_exhausted]
-    lost = [delivery.worker_lost() for delivery in interrupted]
+    lost = [delivery.worker_lost(Event.CRASH_FOUND) for delivery in interrupted]
     monitoring.send(monitoring.prepare(result for result in lost if not result.cause))
 
     now = time.monotonic()
@@ -82,7 +83,7 @@ def _divide(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
 
     jobs: list[Job] = []
     for sequence in sequences.values():
-        run_alone = any(delivery.row.may_have_crashed for delivery in sequence)
+        run_alone = any(delivery.row.counters.needs_isolation for delivery in sequence)
         if jobs and not (run_alone or jobs[-1].run_alone) and len(jobs[-1].deliveries) + len(sequence) <= batch_size:
             jobs[-1].deliveries += sequence
         else:

@@ -35,9 +35,7 @@ RecordFactory.listeners.append(_note_error)
 def _list_counts(result: Result) -> Iterator[str]:
     """Yield the names of the counts to which a result adds."""
     delivery = result.delivery
-    if result.kind in _FAILED_ATTEMPTS and (
-        result.attempts > delivery.row.attempts or result.kind is OutcomeKind.WORKER_LOST
-    ):
+    if result.kind in _FAILED_ATTEMPTS and (result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST):
         yield "failed_attempts"
     if result.cause:
         yield "failed"

@@ -7,16 +7,16 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Collection, Mapping
-from datetime import timedelta
 from pathlib import Path
 from typing import NamedTuple
 from uuid import UUID
 
 from deadletters.common.failures.failure import Failure
 from queues.conf import conf
+from queues.core.attempts import Event
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
-from queues.core.outcomes import OutcomeKind, RetryLimits
+from queues.core.outcomes import RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
 from queues.drainer.counts import HandlerCounter
@@ -132,14 +132,13 @@ def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
     """Decide the outcome of a started message from its own state and those of the whole process."""
     row = delivery.row
-    # A start that was recorded in the database is already included in the row's attempts.
-    attempt = row.attempts if row.was_started else row.attempts + 1
-    delivery.row = row._replace(attempts=attempt - 1)
+    if row.was_started:  # The row already includes this attempt, and the result would count it again.
+        delivery.row = row._replace(attempts=row.attempts - 1)
 
     if state is State.STARTING:
         return delivery.not_called()
     if state is State.SUCCEEDED:
-        return Result(delivery, OutcomeKind.SUCCESS, attempt)
+        return delivery.succeeded()
     if state is State.TIMED_OUT:
         time_limit = dispatch.get_time_limit(delivery.handler)
         delivery.started_at = time.time() - time_limit
@@ -148,11 +147,10 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
         return delivery.failed(PublishUnconfirmed("The destination did not confirm the message."))
     if state is not State.RUNNING or state_counts[State.TIMED_OUT]:
         return delivery.interrupted()
-    if delivery.may_repeat and state_counts[State.RUNNING] + state_counts[State.UNRECORDED] > 1:
-        # Any of them could have caused the crash. The attempt only counts if the message crashes again, alone.
-        return Result(delivery, OutcomeKind.WORKER_LOST, attempt, delay=timedelta(0), suspect=True)
 
-    delivery.row = row._replace(attempts=attempt, suspect=False)
-    if delivery.is_exhausted:
-        delivery.body = load_bodies(delivery.lease.queue.source, [row.message_id]).get(row.position)
-    return delivery.worker_lost()
+    was_alone = state_counts[State.RUNNING] + state_counts[State.UNRECORDED] == 1
+    result = delivery.worker_lost(Event.CRASHED_ALONE if was_alone else Event.CRASHED_AMONG_OTHERS)
+    if result.cause and result.counters.is_exhausted(delivery.limits):
+        body = load_bodies(delivery.lease.queue.source, [row.message_id]).get(row.position)
+        result.last_error = body.error if body else None
+    return result

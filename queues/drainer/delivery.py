@@ -1,4 +1,8 @@
-"""A claimed message on its way through the drainer, and the result of delivering it."""
+"""A claimed message on its way through the drainer, and the result of delivering it.
+
+The methods of `Delivery` turn what has happened into a `Result`. They leave the counting to `queues.core.attempts`, and
+add the error and the outcome for the delivery log.
+"""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -8,6 +12,7 @@ from datetime import timedelta
 
 from deadletters.common.failures.failure import Failure, attribution
 from queues.conf import conf, dead_letter_store
+from queues.core.attempts import Counters, Event, Step, Verdict, account
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import AttemptInterrupted, ExchangeRefused, NotReady, PublishUnconfirmed, TimeLimitExceeded
@@ -20,10 +25,8 @@ from queues.core.outcomes import (
     FailureReason,
     OutcomeKind,
     RetryLimits,
-    attempts_used,
     classify_error,
-    decide,
-    is_exhausted,
+    get_stored_reason,
 )
 from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import OUTBOX
@@ -34,8 +37,11 @@ from queues.store.claims import ClaimedMessage, Lease
 from queues.store.workers import WorkerIdentity
 
 WORKER_LOST_MESSAGE = "The worker process exited while it was handling this message."
-MAX_REFUNDS = 3
-"""Interrupted attempts that are refunded before the message is suspected of causing the interruptions."""
+_EVENTS = {
+    ErrorAction.RETRY: Event.FAILED,
+    ErrorAction.TERMINAL: Event.FAILED_PERMANENTLY,
+    ErrorAction.DELAY: Event.DELAYED,
+}
 
 failure_observer: ContextVar[Callable[["Result", Failure], None] | None] = ContextVar("failure_observer", default=None)
 """Set by `testing.drain`, to receive each failed result with its masked error."""
@@ -87,7 +93,7 @@ class Delivery:
         if source == OUTBOX:
             return
         if handler is None:  # Another build has it. A start is recorded only after a crash, or if it runs once.
-            self.runs_once = row.was_started and not row.may_have_crashed
+            self.runs_once = row.was_started and not row.counters.needs_isolation
         elif not handler.atomic and self.limits.max_attempts == 1:
             self.runs_once = True
             # A canary has one attempt even if it is safe to repeat, so the message's own limit decides.
@@ -106,25 +112,38 @@ class Delivery:
         return not (self.runs_once or self.is_redelivery)
 
     @property
-    def releases(self) -> int:
-        """Attempts that do not count towards the limit, plus one if the message was among several in a crash."""
-        return self.row.releases + self.row.suspect
+    def forbids_automatic_recovery(self) -> bool:
+        """True if any failure must be terminal, so that no default policy runs the handler a second time."""
+        if self.handler is None or self.handler.allows_automatic_recovery:
+            return False
+        return self.limits.max_attempts == 1
 
     @property
     def is_exhausted(self) -> bool:
         """True if the message had used all its attempts before this claim."""
-        return is_exhausted(attempts_used(self.row.attempts, self.row.delays, self.releases), self.limits)
+        return self.row.counters.is_exhausted(self.limits)
+
+    @property
+    def duration_ms(self) -> int | None:
+        """The time since the handler was called, or None if it was not called."""
+        return None if self.started_at is None else round((time.time() - self.started_at) * 1000)
+
+    def account(self, event: Event) -> Verdict:
+        """Return the message's new counters and its next step after `event`."""
+        return account(self.row.counters, event, self.limits, may_repeat=self.may_repeat)
 
     def check_for_secrets(self, body: Body | None) -> None:
         """Take a quick look at the body of a failed message, which usually saves reading it again to mask the error."""
         if body and body.envelope_raw is None and body.recovery is None:
             self.may_have_secrets = mentions_secret(body.event_data + body.metadata)
 
-    def result(self, kind: OutcomeKind) -> "Result":
-        """Return a result that counts the handler call, if there was one."""
-        if self.started_at is None:
-            return Result(self, kind, self.row.attempts)
-        return Result(self, kind, self.row.attempts + 1, round((time.time() - self.started_at) * 1000))
+    def succeeded(self) -> "Result":
+        """Return the result of a handler that has returned."""
+        return Result(self, OutcomeKind.SUCCESS, self.account(Event.SUCCEEDED).counters, self.duration_ms)
+
+    def rejected(self, kind: OutcomeKind, cause: Cause) -> "Result":
+        """Return a result that dead-letters the message without calling its handler."""
+        return Result(self, kind, self.account(Event.SKIPPED).counters, cause=cause)
 
     def failed(self, error: BaseException, classifiers: Sequence[Classifier] = DEFAULT_CLASSIFIERS) -> "Result":
         """Return the result of an attempt that raised `error`: a retry, a delay or a dead letter.
@@ -134,28 +153,27 @@ class Delivery:
         is_publish = self.lease.queue.source == OUTBOX
         if is_publish and isinstance(error, NotReady):
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
-        attempts = self.row.attempts + 1
         handling = classify_error(error, classifiers)
         # A time limit is not an outage, whichever error the handler turns its cancellation into.
         is_overdue = not is_publish and self.deadline is not None and time.monotonic() >= self.deadline
         if handling.reason in OUTAGE_REASONS and (is_overdue or type(error) is TimeLimitExceeded):
             handling = replace(handling, reason=FailureReason.UNKNOWN)
-        is_final = self.handler and not self.handler.is_repeatable and self.limits.max_attempts == 1
-        is_retry_forbidden = bool(is_final) and handling.action is ErrorAction.RETRY
+        is_retry_forbidden = handling.action is ErrorAction.RETRY and self.forbids_automatic_recovery
         if is_retry_forbidden:
             handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=handling.reason)
-        decision = decide(
-            handling,
-            attempts=attempts,
-            delays=self.row.delays,
-            releases=self.releases,
-            limits=self.limits,
-        )
+
+        verdict = self.account(_EVENTS[handling.action])
         is_unconfirmed = is_publish and isinstance(error, PublishUnconfirmed)
-        result = self.result(OutcomeKind.UNCONFIRMED if is_unconfirmed else decision.kind)
-        result.attempts = attempts
-        result.is_retry_forbidden = is_retry_forbidden
-        result.cause, result.reason, result.delay = _get_cause(decision.cause, error), decision.reason, decision.delay
+        result = Result(
+            self,
+            OutcomeKind.UNCONFIRMED if is_unconfirmed else _get_outcome_of_error(verdict),
+            verdict.counters,
+            self.duration_ms,
+            cause=_get_cause(verdict.cause, error),
+            reason=get_stored_reason(handling.reason, verdict.cause),
+            delay=handling.delay if verdict.step is Step.DELAY else None,
+            is_retry_forbidden=is_retry_forbidden,
+        )
         result.failure = failure = attribution(error)
         if hide := self.hide_secrets:
             result.failure = replace(failure, message=hide(failure.message), trace=hide(failure.trace))
@@ -172,55 +190,48 @@ class Delivery:
 
     def released(self, delay: timedelta = timedelta(0)) -> "Result":
         """Return a result that retries the message after `delay` without using one of its attempts."""
-        result = self.result(OutcomeKind.RELEASED)
-        result.delay = delay
-        return result
+        event = Event.SKIPPED if self.started_at is None else Event.EXCUSED
+        return Result(self, OutcomeKind.RELEASED, self.account(event).counters, self.duration_ms, delay=delay)
 
     def not_called(self) -> "Result":
         """Return a result that undoes the recorded start of a handler that was never called."""
-        reason = FailureReason.LEASE_EXPIRED if self.row.lost_worker else FailureReason.UNKNOWN
-        return Result(
-            self, OutcomeKind.RELEASED, self.row.attempts, reason=reason, delay=timedelta(0), suspect=self.row.suspect
-        )
+        return Result(self, OutcomeKind.RELEASED, self.account(Event.NOT_STARTED).counters, delay=timedelta(0))
 
     def interrupted(self, failure: "Result | None" = None) -> "Result":
         """Return the result of an attempt that an outage, a kill or another message has cut short.
-
-        The attempt is refunded if it may be repeated. A message can cause an outage too, so after MAX_REFUNDS it runs
-        alone, and from then on its attempts count.
 
         Args:
             failure: The result to record if the attempt counts.
         """
         failure = failure or self.failed(AttemptInterrupted())
-        if not self.may_repeat:
-            return self.unconfirmed(replace(failure, cause=Cause.WORKER_LOST))
-        if self.releases < MAX_REFUNDS:
-            kind, suspect = OutcomeKind.RELEASED, self.row.suspect
-        elif not self.row.may_have_crashed:
-            kind, suspect = OutcomeKind.FAILURE, True
-        else:
-            if failure.cause is None:
-                failure.reason = FailureReason.LEASE_EXPIRED  # The next attempt runs alone too.
-            return failure
-        return Result(
-            self,
-            kind,
-            failure.attempts,
-            failure.duration_ms,
-            reason=FailureReason.LEASE_EXPIRED if self.row.lost_worker else FailureReason.UNKNOWN,
-            failure=failure.failure,
-            delay=timedelta(0),
-            suspect=suspect,
-        )
+        before, verdict = self.row.counters, self.account(Event.INTERRUPTED)
+        if verdict.cause is Cause.WORKER_LOST:
+            return self.unconfirmed(replace(failure, cause=verdict.cause))
+        if verdict.counters.used > before.used:  # The attempt counts, so its error may also be terminal.
+            return failure if failure.cause else replace(failure, counters=verdict.counters)
+        is_refunded = verdict.counters.releases > before.releases
+        kind = OutcomeKind.RELEASED if is_refunded else OutcomeKind.FAILURE
+        return Result(self, kind, verdict.counters, failure.duration_ms, failure=failure.failure, delay=timedelta(0))
 
-    def worker_lost(self) -> "Result":
-        """Return the result of an attempt that ended with its process. `row.attempts` must already include it."""
-        result = Result(self, OutcomeKind.WORKER_LOST, self.row.attempts, reason=FailureReason.LEASE_EXPIRED)
-        if self.is_exhausted or not self.may_repeat:
-            result.cause, result.failure = Cause.WORKER_LOST, Failure(message=WORKER_LOST_MESSAGE)
+    def worker_lost(self, event: Event) -> "Result":
+        """Return the result of an attempt that ended with its process. `event` is one of the three kinds of crash."""
+        verdict = self.account(event)
+        result = Result(self, OutcomeKind.WORKER_LOST, verdict.counters)
+        if verdict.counters.is_suspect:
+            result.delay = timedelta(0)  # The message is probably not at fault, so it gets no backoff.
+        if verdict.step is Step.DEAD_LETTER:
+            result.cause, result.reason = verdict.cause, FailureReason.LEASE_EXPIRED
+            result.failure = Failure(message=WORKER_LOST_MESSAGE)
             result.last_error = self.body.error if self.body else None
         return result
+
+
+def _get_outcome_of_error(verdict: Verdict) -> OutcomeKind:
+    if verdict.step is Step.DELAY:
+        return OutcomeKind.DELAYED
+    if verdict.cause is Cause.TERMINAL:
+        return OutcomeKind.TERMINAL
+    return OutcomeKind.FAILURE
 
 
 def _get_cause(cause: Cause | None, error: BaseException) -> Cause | None:
@@ -233,24 +244,24 @@ class Result:
     """The outcome of a delivery, ready to be recorded.
 
     Attributes:
-        attempts: The new value of the row's `attempts` column.
+        kind: The outcome for the delivery log.
+        counters: The message's attempts, including this one.
         cause: Why the message is dead-lettered, or None if it is not.
         failure: The error to store. None keeps the error of an earlier attempt.
         exception: The exception behind `failure`. It is kept only in tests, because its frames can hold much memory.
         last_error: For a lost worker, the last error that an earlier attempt reported.
         delay: Time until the next attempt. None selects the configured backoff.
         skip_reason: Set if a projection skipped the event instead of applying it.
-        suspect: The message was one of several that were running when a process crashed.
         timeout: The error message, if the attempt exceeded its time limit.
         may_be_outage: The attempt lost a database connection or timed out. Only the drain loop can tell whether that
             was an outage or the message's own doing.
         is_deleted: The handler's transaction, which is still open, has already deleted the successful message.
-        is_retry_forbidden: The failure is terminal only because the handler is not repeatable.
+        is_retry_forbidden: The failure is terminal only because of `Delivery.forbids_automatic_recovery`.
     """
 
     delivery: Delivery
     kind: OutcomeKind
-    attempts: int
+    counters: Counters
     duration_ms: int | None = None
     cause: Cause | None = None
     reason: FailureReason = FailureReason.UNKNOWN
@@ -259,11 +270,15 @@ class Result:
     last_error: str | None = None
     delay: timedelta | None = None
     skip_reason: str | None = None
-    suspect: bool = False
     timeout: str | None = None
     may_be_outage: bool = False
     is_deleted: bool = False
     is_retry_forbidden: bool = False
+
+    @property
+    def has_new_attempt(self) -> bool:
+        """True if the message has been attempted since its claim."""
+        return self.counters.attempts > self.delivery.row.attempts
 
     @property
     def blocks_stream(self) -> bool:

@@ -10,6 +10,7 @@ from deadletters.common.failures.failure import Failure
 from queues import hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
 from queues.core import tracing, tuning
+from queues.core.attempts import Event
 from queues.core.calling import call_with_message, get_headers
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import DeadLetterPurged, PayloadUnreadable
@@ -90,12 +91,12 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     body = delivery.body = delivery.body or load_messages(queue.source, [row]).get(row.position)
     if body is None:  # An operator has removed the message.
         return delivery.released()
-    if delivery.is_redelivery and row.may_have_crashed:
-        return delivery.worker_lost()
+    if delivery.is_redelivery and row.counters.needs_isolation:
+        return delivery.worker_lost(Event.CRASH_FOUND)
     if delivery.is_exhausted:
         # After a power failure, the journal can lack a start that the database has counted.
-        is_lost = row.lost_worker or (delivery.runs_once and body.error is None)
-        return delivery.worker_lost() if is_lost else _exhausted(delivery, body)
+        is_lost = row.counters.has_crashed or (delivery.runs_once and body.error is None)
+        return delivery.worker_lost(Event.CRASH_FOUND) if is_lost else _exhausted(delivery, body)
     if handler is None:
         return _reject_unhandled(delivery)
 
@@ -157,8 +158,8 @@ def _with_tracing(function: Callable[[], object], message: Message) -> Callable[
 
 def _reject(delivery: Delivery, cause: Cause, error: str) -> Result:
     """Return a result that dead-letters the message without an attempt."""
-    result = delivery.result(OutcomeKind.TERMINAL)
-    result.cause, result.failure = cause, Failure(message=error)
+    result = delivery.rejected(OutcomeKind.TERMINAL, cause)
+    result.failure = Failure(message=error)
     if cause is Cause.UNREADABLE:
         result.reason = FailureReason.SERIALIZATION_ERROR
     return result
@@ -167,7 +168,7 @@ def _reject(delivery: Delivery, cause: Cause, error: str) -> Result:
 def _reject_unhandled(delivery: Delivery) -> Result:
     """Return a result that dead-letters a message for which no worker has a handler."""
     error = f"No worker handles messages of type {delivery.row.message_type}."
-    if delivery.row.lost_worker:
+    if delivery.row.counters.has_crashed:
         # A letter with the cause NO_HANDLER is sent when its handler returns. That handler has already started this
         # message, and without its options it is unknown whether it may run twice.
         return _reject(delivery, Cause.WORKER_LOST, f"{WORKER_LOST_MESSAGE} {error}")
@@ -176,8 +177,8 @@ def _reject_unhandled(delivery: Delivery) -> Result:
 
 def _exhausted(delivery: Delivery, body: Body) -> Result:
     """Dead-letter a message with its stored error. Its limit was lowered, or an earlier move failed."""
-    result = delivery.result(OutcomeKind.FAILURE)
-    result.cause, result.reason = Cause.ATTEMPTS_EXHAUSTED, FailureReason.MAX_ATTEMPTS_EXCEEDED
+    result = delivery.rejected(OutcomeKind.FAILURE, Cause.ATTEMPTS_EXHAUSTED)
+    result.reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
     if delivery.row.failure_reason in set(FailureReason) - {FailureReason.UNKNOWN}:
         result.reason = FailureReason(delivery.row.failure_reason)
 

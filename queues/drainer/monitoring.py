@@ -14,7 +14,7 @@ from django.db import transaction
 
 from deadletters.common.failures.failure import Failure
 from queues.conf import dead_letter_store
-from queues.core.outcomes import OutcomeKind, attempts_used
+from queues.core.outcomes import OutcomeKind
 from queues.core.sources import OUTBOX
 from queues.drainer import sentry
 from queues.drainer.database import is_connection_error
@@ -47,8 +47,8 @@ def _is_failure(result: Result) -> bool:
         return False
     if result.cause and dead_letter_store():
         return True
-    was_attempted = result.attempts != result.delivery.row.attempts or result.kind is OutcomeKind.WORKER_LOST
-    return was_attempted and not result.suspect  # A suspect's attempt counts only if it fails again.
+    was_attempted = result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST
+    return was_attempted and not result.counters.is_suspect  # A suspect's attempt counts only if it fails again.
 
 
 def _mask_failure(result: Result) -> Failure:
@@ -81,13 +81,13 @@ def send(reports: Iterable[Report]) -> None:
 
 
 def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> None:
-    row, fields = result.delivery.row, _get_fields(result)
+    fields = _get_fields(result)
     title = fields["message_type"]
     if "destination" in fields:
         title += f" to {fields['destination']}"
     elif "perspective" in fields:
         title += f" in {fields['perspective']}"
-    attempt = attempts_used(result.attempts, row.delays, result.delivery.releases)
+    attempt = result.counters.used
     extra = {**fields, "attempt": attempt}
 
     if result.cause is None:

@@ -15,7 +15,7 @@ from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff, choose_handler_delay
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
-from queues.core.outcomes import Cause, OutcomeKind, attempts_used
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX
 from queues.db import fetch_value
 from queues.drainer import monitoring
@@ -169,7 +169,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         reason=result.reason,
         failure=result.failure,
         last_reported=result.last_error,
-        attempts=result.attempts,
+        attempts=result.counters.attempts,
         instance_id=heartbeat.get_instance_id(),
         generation=conf().generation,
         lease_token=delivery.lease.token,
@@ -200,24 +200,22 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
 def _build_retry(result: Result) -> dict[str, Any]:
     """Return the new column values of a message that stays in its queue, as `sql/outcomes.sql` expects them."""
     row, handler = result.delivery.row, result.delivery.handler
-    delays = row.delays + (result.kind is OutcomeKind.DELAYED)
-    releases = result.delivery.releases
-    if result.kind is OutcomeKind.RELEASED:
-        # The provisional attempt of a message that stays a suspect is not refunded yet.
-        releases += result.attempts - row.attempts - result.suspect
-    delay = _choose_delay(result, failures=attempts_used(result.attempts, delays, releases))
+    counters = result.counters
+    delay = _choose_delay(result, failures=counters.used)
+    # `ClaimedMessage.counters` reads this reason back as `has_crashed`.
+    reason = FailureReason.LEASE_EXPIRED if counters.has_crashed else result.reason
     failure = None if result.kind in (OutcomeKind.DELAYED, OutcomeKind.RELEASED) else result.failure
     return {
         "message_id": str(row.message_id),
-        "attempts": result.attempts,
-        "delays": delays,
-        "releases": releases,
-        "suspect": result.suspect,
+        "attempts": counters.attempts,
+        "delays": counters.delays,
+        "releases": counters.releases,
+        "suspect": counters.is_suspect,
         "due_in_ms": round(delay / timedelta(milliseconds=1)),
         "failed": failure is not None,
         "error": failure.text if failure else None,
         "failure_detail": result.failure.structure() if result.failure else None,
-        "failure_reason": int(result.reason),
+        "failure_reason": int(reason),
         "has_own_backoff": bool(handler and handler.backoff),
     }
 
@@ -255,7 +253,7 @@ def _should_log(result: Result, mode: str) -> bool:
     """Return True for an attempt that `mode` selects, or that recovers a dead letter."""
     row = result.delivery.row
     is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
-    was_attempted = result.attempts != row.attempts or result.kind is OutcomeKind.TERMINAL
+    was_attempted = result.has_new_attempt or result.kind is OutcomeKind.TERMINAL
     if result.kind is OutcomeKind.WORKER_LOST:
         # Outside crash recovery, this result only dead-letters a message whose lost attempt is already in the log.
         was_attempted = result.delivery.crashed_worker is not None
@@ -272,7 +270,7 @@ def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
         "source": source,
         "message_id": str(row.message_id),
         "cycle": row.cycle,
-        "attempt": result.attempts,
+        "attempt": result.counters.attempts,
         "outcome": str(result.kind),
         "failure_message": failure.message if failure else None,
         "failure_detail": failure.structure() if failure else None,

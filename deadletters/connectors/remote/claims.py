@@ -7,6 +7,7 @@ place of the drainer. The functions run in the caller's transaction, and lock le
 import json
 from base64 import b64encode
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, NamedTuple, Self
 from uuid import UUID, uuid4
@@ -26,8 +27,9 @@ from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
 from deadletters.models.reception import HEARD_UNTIL
 from queues.conf import conf
+from queues.core.attempts import Event
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX, Queue
 from queues.db import fetch_all
 from queues.drainer import record
@@ -93,7 +95,7 @@ def claim(
     for delivery in deliveries:
         secret = secrets.get((delivery.row.dead_letter_id, delivery.row.cycle))
         if secret is None or secret not in letters:  # A receipt or a new failure has overtaken the acknowledgement.
-            results.append(Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts))
+            results.append(_discard_overtaken(delivery))
             continue
         letter = letters[secret]
         if letter.was_sent:
@@ -171,17 +173,22 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
 
 def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_wait: bool) -> Result:
     """Return the result of an acknowledged recovery. One that was released returns to the queue if it `can_wait`."""
-    outcome, error, attempts = acknowledgement.outcome, acknowledgement.error, delivery.row.attempts
+    outcome, error = acknowledgement.outcome, acknowledgement.error
     if outcome == "published":
-        return Result(delivery, OutcomeKind.SUCCESS, attempts + 1)
+        return delivery.succeeded()
     failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
     if outcome == "unconfirmed":  # The next claim holds the letter, unless a receipt arrives first.
-        return Result(delivery, OutcomeKind.UNCONFIRMED, attempts + 1, failure=failure)
+        return Result(delivery, OutcomeKind.UNCONFIRMED, delivery.account(Event.FAILED).counters, failure=failure)
     if outcome == "refused":
         return _end(delivery, failure.message)
     if not can_wait:
         return _end(delivery, f"The message could not be published in time: {error}", cause=Cause.ATTEMPTS_EXHAUSTED)
-    return Result(delivery, OutcomeKind.RELEASED, attempts, failure=failure, delay=RELEASE_DELAY)
+    return replace(delivery.released(RELEASE_DELAY), failure=failure)
+
+
+def _discard_overtaken(delivery: Delivery) -> Result:
+    """Return the result that deletes a recovery whose outcome is already known, without counting an attempt."""
+    return Result(delivery, OutcomeKind.SUCCESS, delivery.account(Event.SKIPPED).counters)
 
 
 def end_overtaken(source: str, tokens: Iterable[object]) -> None:
@@ -255,7 +262,7 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
     results = []
     for delivery in _lease(message_ids, uuid4(), uuid4()):
         if delivery.row.message_id not in claim_ids:
-            results.append(Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts))
+            results.append(_discard_overtaken(delivery))
         elif claim_ids[delivery.row.message_id]:
             results.append(_end(delivery, EXPIRED_MESSAGE, cause=Cause.WORKER_LOST))
         else:
@@ -267,11 +274,11 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
 def _end(delivery: Delivery, message: str, *, cause: Cause = Cause.TERMINAL) -> Result:
     """Return the result that ends a recovery. Its outcome is unknown if any claim may have published the message."""
     row = delivery.row
-    may_be_sent = cause is Cause.WORKER_LOST or attempts_used(row.attempts, row.delays, row.releases) > 0
+    may_be_sent = cause is Cause.WORKER_LOST or row.counters.used > 0 or row.counters.is_suspect
     return Result(
         delivery,
         OutcomeKind.UNCONFIRMED if may_be_sent else OutcomeKind.TERMINAL,
-        row.attempts + 1,
+        delivery.account(Event.FAILED_PERMANENTLY).counters,
         cause=cause,
         reason=FailureReason.TRANSPORT_EXCEPTION,
         failure=Failure(message=message),

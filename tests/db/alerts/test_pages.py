@@ -417,7 +417,7 @@ def test_letters_of_a_handler_that_runs_once_page_only_if_the_outage_lasts(
 
 @pytest.mark.parametrize(("error", "pages"), [(BUG, 1), (DECLINED, 0), (Terminal(KeyError("card")), 0)])
 def test_handler_that_is_not_repeatable_pages_unless_it_has_raised_terminal(timeline, fail, error, pages):
-    registry.add(replace(registry.get(ORDER), type=PARCEL, is_repeatable=False))  # As for `django.tasks`.
+    registry.add(replace(registry.get(ORDER), type=PARCEL, allows_automatic_recovery=False))  # As for `django.tasks`.
 
     fail(error, 2, PARCEL)
 

@@ -10,11 +10,11 @@ from django.db import transaction
 from deadletters.models import DeadLetter, TaskCount
 from queues import Delay, send
 from queues.conf import conf
+from queues.core.attempts import MAX_REFUNDS
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import INBOX, Queue
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
-from queues.drainer.delivery import MAX_REFUNDS
 from queues.models import DeliveryLogEntry
 from tests.support.claims import report_worker
 from tests.support.sources import always_fail, attempt_counters, create_driver

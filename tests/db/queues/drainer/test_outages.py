@@ -10,8 +10,8 @@ from django.db import Error, connection
 
 from deadletters.models import DeadLetter
 from queues import handles, send
+from queues.core.attempts import MAX_REFUNDS
 from queues.core.outcomes import Cause
-from queues.drainer.delivery import MAX_REFUNDS
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.store.claims import Lease
 from tests.support.locking import run_concurrently

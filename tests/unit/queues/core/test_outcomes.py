@@ -1,30 +1,25 @@
-"""Classifying a handler's exception, and deciding whether to retry, delay or dead-letter."""
+"""Classifying a handler's exception, and the retry limits that apply to a message."""
 
 from collections.abc import Iterator
 from datetime import timedelta
-from itertools import islice
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from deadletters.common.failures.failure import Subject, attribute, attribution
 from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import (
     MAX_WAIT,
-    AttemptOutcome,
     Cause,
     Classification,
     Delay,
     ErrorAction,
     ErrorHandling,
     FailureReason,
-    OutcomeKind,
     RetryLimits,
     Terminal,
     classify_error,
-    decide,
+    get_stored_reason,
 )
 
 HOUR = timedelta(hours=1)
@@ -203,81 +198,6 @@ def test_invalid_limits_are_rejected(options: dict[str, Any]) -> None:
         RetryLimits(**options)
 
 
-def simulate(limits: RetryLimits, raised: Iterator[ErrorHandling], *, max_calls: int) -> list[AttemptOutcome]:
-    """Return the decision after each attempt, stopping when the message is dead-lettered."""
-    delays = 0
-    decisions = []
-    for attempts, handling in enumerate(islice(raised, max_calls), start=1):
-        decision = decide(handling, attempts=attempts, delays=delays, releases=0, limits=limits)
-        decisions.append(decision)
-        delays += decision.kind is OutcomeKind.DELAYED
-        if decision.cause:
-            break
-    return decisions
-
-
-def always(handling: ErrorHandling) -> Iterator[ErrorHandling]:
-    while True:
-        yield handling
-
-
-@pytest.mark.parametrize("cap", [1, 2, 3, 10])
-def test_message_is_dead_lettered_at_max_attempts(cap: int) -> None:
-    decisions = simulate(RetryLimits(max_attempts=cap, max_delays=None), always(RETRY), max_calls=50)
-
-    assert [decision.cause for decision in decisions] == [None] * (cap - 1) + [Cause.ATTEMPTS_EXHAUSTED]
-    assert {decision.kind for decision in decisions} == {OutcomeKind.FAILURE}
-
-
-def test_unlimited_message_is_never_dead_lettered() -> None:
-    limits = RetryLimits(max_attempts=None, max_delays=None)
-
-    assert not any(decision.cause for decision in simulate(limits, always(RETRY), max_calls=500))
-    assert not any(decision.cause for decision in simulate(limits, always(DELAY), max_calls=500))
-
-
-@given(st.integers(1, 6), st.lists(st.booleans(), max_size=40))
-def test_delays_use_no_attempts(cap: int, fails: list[bool]) -> None:
-    handlings = [RETRY if failing else DELAY for failing in fails]
-    decisions = simulate(RetryLimits(max_attempts=cap, max_delays=None), iter(handlings), max_calls=100)
-
-    failures = sum(decision.kind is OutcomeKind.FAILURE for decision in decisions)
-    assert failures == min(cap, sum(fails))
-    assert bool(decisions and decisions[-1].cause) == (sum(fails) >= cap)
-
-
-@pytest.mark.parametrize("cap", [0, 1, 3])
-def test_exceeding_max_delays_dead_letters(cap: int) -> None:
-    decisions = simulate(RetryLimits(max_attempts=1, max_delays=cap), always(DELAY), max_calls=50)
-
-    assert [decision.kind for decision in decisions[:-1]] == [OutcomeKind.DELAYED] * cap
-    assert (decisions[-1].cause, decisions[-1].kind) == (Cause.DELAY_CAP, OutcomeKind.FAILURE)
-
-
-def test_failure_at_max_delays_is_retried() -> None:
-    decision = decide(RETRY, attempts=3, delays=2, releases=0, limits=RetryLimits(max_attempts=2, max_delays=2))
-
-    assert decision.cause is None
-
-
-def test_released_attempt_is_not_counted() -> None:
-    limits = RetryLimits(max_attempts=2, max_delays=None)
-
-    assert decide(RETRY, attempts=2, delays=0, releases=1, limits=limits).cause is None
-    assert decide(RETRY, attempts=3, delays=0, releases=1, limits=limits).cause is Cause.ATTEMPTS_EXHAUSTED
-
-
-def test_terminal_dead_letters_on_first_attempt() -> None:
-    handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
-    decision = decide(
-        handling, attempts=1, delays=0, releases=0, limits=RetryLimits(max_attempts=None, max_delays=None)
-    )
-
-    assert decision == AttemptOutcome(
-        kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=FailureReason.VALIDATION_ERROR, delay=None
-    )
-
-
 @pytest.mark.parametrize(
     ("classified", "final_reason"),
     [
@@ -286,10 +206,8 @@ def test_terminal_dead_letters_on_first_attempt() -> None:
     ],
 )
 def test_exhausted_message_keeps_classified_reason(classified: FailureReason, final_reason: FailureReason) -> None:
-    handling = ErrorHandling(action=ErrorAction.RETRY, reason=classified)
-    first, last = simulate(RetryLimits(max_attempts=2, max_delays=None), always(handling), max_calls=2)
-
-    assert (first.reason, last.reason) == (classified, final_reason)
+    assert get_stored_reason(classified, None) is classified
+    assert get_stored_reason(classified, Cause.ATTEMPTS_EXHAUSTED) is final_reason
 
 
 # --- per-message limits

@@ -1,0 +1,175 @@
+"""Count a message's attempts, and decide what happens to the message next.
+
+An attempt counts towards `max_attempts` only if the message was at fault. That is unknown when a process crashes while
+it runs several messages. Each of them then becomes a *suspect*: its attempt is provisional, and its next attempt runs
+in *isolation*, as the only handler in its process. A second crash confirms the provisional attempt, and any other
+result refunds it.
+
+`account` has all the rules that a drainer applies, and `tests/unit/queues/core/test_attempts.py` lists them as a table.
+If a drainer is lost together with its crash journal, `queues_count_expired` in `sql/claim.sql` counts its attempts.
+"""
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from queues.core.outcomes import Cause, RetryLimits
+
+MAX_REFUNDS = 3
+"""Once a message has this many refunded attempts, it is suspected of causing its next interruption."""
+
+
+class Counters(NamedTuple):
+    """The attempts of a message, as stored in its row.
+
+    Attributes:
+        attempts: All attempts, whether or not they count towards `max_attempts`.
+        delays: The attempts that raised `Delay`.
+        releases: The attempts that were refunded, because the message was not at fault.
+        is_suspect: `attempts` includes one provisional attempt.
+        has_crashed: The last attempt crashed its process or was interrupted, and counted against the message.
+    """
+
+    attempts: int = 0
+    delays: int = 0
+    releases: int = 0
+    is_suspect: bool = False
+    has_crashed: bool = False
+
+    @property
+    def used(self) -> int:
+        """The number of attempts that count towards `max_attempts`."""
+        provisional = 1 if self.is_suspect else 0
+        return self.attempts - self.delays - self.releases - provisional
+
+    @property
+    def needs_isolation(self) -> bool:
+        """True if the next attempt must be the only handler in its process."""
+        return self.is_suspect or self.has_crashed
+
+    def is_exhausted(self, limits: RetryLimits) -> bool:
+        """Return True if the message has used all its attempts."""
+        return limits.max_attempts is not None and self.used >= limits.max_attempts
+
+
+class Event(Enum):
+    """What has happened to a claimed message."""
+
+    SUCCEEDED = auto()
+    FAILED = auto()
+    """The handler raised an error that may be retried."""
+    FAILED_PERMANENTLY = auto()
+    """The handler raised `Terminal`, or an error that is classified as permanent."""
+    DELAYED = auto()
+    """The handler raised `Delay`."""
+    EXCUSED = auto()
+    """The attempt failed for a known reason outside the message, such as an unreachable destination."""
+    INTERRUPTED = auto()
+    """A database outage or the exit of the process cut the attempt short. The message may have caused that."""
+    CRASHED_AMONG_OTHERS = auto()
+    """The process crashed while it was running this message and others."""
+    CRASHED_ALONE = auto()
+    """The process crashed while it was running only this message."""
+    CRASH_FOUND = auto()
+    """The claim has found an earlier attempt that ended with its process. The counters already include it."""
+    SKIPPED = auto()
+    """The drainer has examined the message, and has decided not to call its handler."""
+    NOT_STARTED = auto()
+    """The drainer stopped before it examined the message."""
+
+
+class Step(Enum):
+    """What happens to a message next."""
+
+    DELETE = auto()
+    RETRY = auto()
+    DELAY = auto()
+    RUN_IN_ISOLATION = auto()
+    DEAD_LETTER = auto()
+
+
+class Verdict(NamedTuple):
+    """A message's new counters and its next step. `cause` is set exactly if the step is DEAD_LETTER."""
+
+    counters: Counters
+    step: Step
+    cause: Cause | None = None
+
+
+def account(before: Counters, event: Event, limits: RetryLimits, *, may_repeat: bool = True) -> Verdict:
+    """Return the new counters and the next step of a message.
+
+    Args:
+        before: The counters at the time of the claim.
+        event: What has happened since the claim.
+        limits: The caps that apply to the message.
+        may_repeat: False if an attempt whose outcome is unknown must not be made again.
+    """
+    if event is Event.NOT_STARTED:
+        return _retry(before)
+    if event is Event.INTERRUPTED:
+        return _account_interruption(before, limits, may_repeat=may_repeat)
+    if event in (Event.CRASHED_AMONG_OTHERS, Event.CRASHED_ALONE, Event.CRASH_FOUND):
+        return _account_crash(before, event, limits, may_repeat=may_repeat)
+    if event is Event.SKIPPED:
+        return _retry(_clear_suspicion(before))
+    return _account_finished_attempt(before, event, limits)
+
+
+def _account_finished_attempt(before: Counters, event: Event, limits: RetryLimits) -> Verdict:
+    after = _add_attempt(_clear_suspicion(before))
+    if event is Event.SUCCEEDED:
+        return Verdict(after, Step.DELETE)
+    if event is Event.EXCUSED:
+        return _retry(after._replace(releases=after.releases + 1))
+    if event is Event.FAILED_PERMANENTLY:
+        return Verdict(after, Step.DEAD_LETTER, Cause.TERMINAL)
+    if event is Event.DELAYED:
+        if limits.max_delays is not None and before.delays >= limits.max_delays:
+            return Verdict(after, Step.DEAD_LETTER, Cause.DELAY_CAP)
+        return Verdict(after._replace(delays=after.delays + 1), Step.DELAY)
+    if after.is_exhausted(limits):
+        return Verdict(after, Step.DEAD_LETTER, Cause.ATTEMPTS_EXHAUSTED)
+    return _retry(after)
+
+
+def _account_interruption(before: Counters, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
+    """Refund the first interruptions. A message can cause an outage too, so later ones count if it ran in isolation."""
+    cleared = _clear_suspicion(before)
+    counted = _add_attempt(cleared)._replace(has_crashed=True)
+    if not may_repeat:
+        return Verdict(counted, Step.DEAD_LETTER, Cause.WORKER_LOST)
+    if cleared.releases < MAX_REFUNDS:
+        return _retry(_add_attempt(before)._replace(releases=before.releases + 1))
+    if not before.needs_isolation:
+        return _retry(_add_attempt(before)._replace(is_suspect=True))
+    if counted.is_exhausted(limits):
+        return Verdict(counted, Step.DEAD_LETTER, Cause.ATTEMPTS_EXHAUSTED)
+    return _retry(counted)
+
+
+def _account_crash(before: Counters, event: Event, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
+    if event is Event.CRASHED_AMONG_OTHERS and may_repeat:
+        return _retry(_add_attempt(_clear_suspicion(before))._replace(is_suspect=True))
+    if event is Event.CRASH_FOUND:
+        after = _clear_suspicion(before)._replace(has_crashed=True)
+    else:  # A provisional attempt is not refunded, so it counts from now on.
+        after = _add_attempt(before)._replace(is_suspect=False, has_crashed=True)
+    if after.is_exhausted(limits) or not may_repeat:
+        return Verdict(after, Step.DEAD_LETTER, Cause.WORKER_LOST)
+    return _retry(after)
+
+
+def _add_attempt(counters: Counters) -> Counters:
+    return Counters(
+        counters.attempts + 1, counters.delays, counters.releases, counters.is_suspect, counters.has_crashed
+    )
+
+
+def _clear_suspicion(counters: Counters) -> Counters:
+    """Refund the provisional attempt of a suspect, and end the message's isolation."""
+    refund = 1 if counters.is_suspect else 0
+    return Counters(counters.attempts, counters.delays, counters.releases + refund)
+
+
+def _retry(counters: Counters) -> Verdict:
+    return Verdict(counters, Step.RUN_IN_ISOLATION if counters.needs_isolation else Step.RETRY)
