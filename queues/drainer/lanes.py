@@ -1,4 +1,4 @@
-"""The state of a drain: its lanes, the claims of each lane, and the jobs of each claim.
+"""The units of a drain: its lanes, the claims of each lane, and the jobs of each claim.
 
 A lane is a message type, destination or perspective. A drainer schedules its lanes independently of each other.
 """

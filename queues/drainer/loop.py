@@ -3,12 +3,10 @@
 import math
 import threading
 import time
-from collections import Counter, defaultdict, deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 
 from billiard.compat import mem_rss
@@ -18,24 +16,22 @@ from psycopg_pool import PoolTimeout
 from queues import hooks, perspectives
 from queues.conf import conf
 from queues.core import tuning
-from queues.core.outcomes import OutcomeKind
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
-from queues.drainer import dispatch, record, watchdog
-from queues.drainer.claim import claim_jobs
-from queues.drainer.counts import HandlerCounter
-from queues.drainer.crash_journal import State, open_journal
+from queues.core.sources import INBOX, PERSPECTIVES, SOURCES, Queue
+from queues.drainer import watchdog
+from queues.drainer.crash_journal import open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, release_unknown_claims
-from queues.drainer.database import Session, build_reset_sql, get_server_start
-from queues.drainer.delivery import Result
+from queues.drainer.database import Session, build_reset_sql
 from queues.drainer.execute import JobRunner
-from queues.drainer.lanes import Claim, Job, Lane
+from queues.drainer.lanes import Job, Lane
+from queues.drainer.state import Drain, DrainReport
 from queues.drainer.threads import Threads, get_threads
+from queues.drainer.timer import Timer
+from queues.drainer.worker_threads import Worker, count_idle_workers
 from queues.logs import get_logger
-from queues.perspectives import catch_up
-from queues.store import claims, counters
+from queues.store import counters
 from queues.store.workers import RunningMessage
-from queues.workers import circuits, heartbeat, renames
-from queues.workers.connections import count_handler_connections, count_usable_by_one_type
+from queues.workers import heartbeat, renames
+from queues.workers.connections import count_handler_connections
 
 log = get_logger(__name__)
 
@@ -43,38 +39,12 @@ STEP_SECONDS = 0.025
 """The longest wait between two iterations of the loop, and so between two batches of acknowledgements."""
 POLL_SECONDS = 0.1
 """How often a busy drainer looks for other lanes with due messages."""
-JOB_REQUEST_SECONDS = 1
-"""How long a worker that has a connection waits for the drain loop to claim a message for it."""
-MAX_PARALLEL_DESTINATIONS = 16
 POOL_CLOSE_DELAY_SECONDS = 5
 """How long workers wait for an unreachable database before their drain gives up."""
 RESUME_SECONDS = 2
 """After an error, a drain whose handlers are still running claims again once this time has passed without another."""
 OCCUPIED_SECONDS = 1
 """A lane whose claims last longer is worth serving quicker lanes beside, even though the drain is about to end."""
-
-
-@dataclass
-class DrainReport:
-    """The results of a drain.
-
-    Attributes:
-        by_source: The number of results of each kind, by source.
-        more: The drain was stopped, so more messages may be due.
-        timeouts: The error messages of attempts that exceeded their time limit.
-    """
-
-    by_source: dict[str, Counter[OutcomeKind]] = field(default_factory=lambda: defaultdict(Counter))
-    more: bool = False
-    timeouts: list[str] = field(default_factory=list)
-
-    @property
-    def counts(self) -> Counter[OutcomeKind]:
-        return sum(self.by_source.values(), Counter())
-
-    @property
-    def messages(self) -> int:
-        return self.counts.total()
 
 
 def drain(
@@ -156,134 +126,10 @@ def _prepare(sources: Sequence[str]) -> None:
         hooks.subscribe()
 
 
-class Drain:
-    """The lanes and claims of one drain, and the database operations on them."""
-
-    def __init__(self, sources: Sequence[str], journal_directory: Path, should_stop: Callable[[], bool]) -> None:
-        self.sources = sources
-        self.queues = [queue for source in sources for queue in dispatch.get_queues(source)]
-        self.journal_directory = journal_directory
-        self.should_stop = should_stop
-        self.lanes: dict[tuple[Queue, str], Lane] = {}
-        self.idle_catch_ups: set[Queue] = set()
-        """The perspectives whose catch-up, if they have one, needs no step before the next full poll."""
-        self.claims: set[Claim] = set()
-        self.finished: deque[Job] = deque()
-        self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
-        self.report = DrainReport()
-        self.counter = HandlerCounter()
-        self.outage_at = -math.inf
-        """When the drain loop last found the database unavailable, in seconds since the epoch."""
-
-    def poll(self, queue: Queue, *, full: bool) -> bool:
-        """Find the lanes of a queue that have due messages. Return True if the queue needs another poll.
-
-        Each poll first admits a batch of new and changed streams, which makes them claimable. More may remain.
-        A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
-        """
-        has_more = self.advance_catch_up(queue, full=full)
-        has_more |= claims.admit_streams(queue)
-        due = claims.find_due_lanes(queue, dispatch.get_lane_names(queue))
-        if full and queue.source == INBOX:
-            due |= dispatch.find_unhandled_lanes(queue)
-        for name, kinds in due.items():
-            if (queue, name) not in self.lanes:
-                self.lanes[queue, name] = Lane(queue, name, dispatch.get_handler(queue, name))
-            lane = self.lanes[queue, name]
-            lane.due.extendleft([kind for kind in kinds if kind not in lane.due])
-            if full:
-                lane.last_claimed = None
-        return has_more
-
-    def advance_catch_up(self, queue: Queue, *, full: bool) -> bool:
-        """Take a step of a perspective's catch-up, if it has one. Return True if another step can follow at once."""
-        if not queue.perspective or (not full and queue in self.idle_catch_ups):
-            return False
-        has_more = catch_up.advance(queue.perspective)
-        if has_more:
-            self.idle_catch_ups.discard(queue)
-        else:
-            self.idle_catch_ups.add(queue)
-        return has_more
-
-    def claim(self, lane: Lane, *, limit: int, per_stream: int) -> list[Job]:
-        """Claim up to `limit` messages of a lane, alternating between streams and unordered messages."""
-        while lane.due:
-            kind = lane.due.popleft()
-            jobs = claim_jobs(lane, kind, limit=limit, per_stream=per_stream, journal_directory=self.journal_directory)
-            if jobs:
-                lane.due.append(kind)
-                self.claims.add(jobs[0].claim)
-                return jobs
-        return []
-
-    def collect(self) -> None:
-        """Save the remaining results of finished jobs, and release their streams and unstarted messages.
-
-        After a database error, the next call continues with the same jobs.
-        """
-        for _ in range(len(self.finished)):
-            job = self.finished.popleft()
-            self.uncollected[job.claim].append(job)
-        circuits.write()
-
-        for claim, jobs in list(self.uncollected.items()):
-            saved = record.save([self.excuse_outage(result) for job in jobs for result in job.unsaved])
-            for result in saved:
-                claim.journal.set_state(result.delivery.index, State.IDLE)
-            jobs[0].recorded += saved
-            for job in jobs:
-                job.unsaved = []
-
-            results = [result for job in jobs for result in job.recorded]
-            deliveries = {delivery for job in jobs for delivery in job.deliveries}
-            unstarted = deliveries - {result.delivery for result in results}
-            stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
-            claim.lease.release([delivery.row.message_id for delivery in unstarted], stream_ids)
-            if unstarted:
-                claim.lane.last_claimed = None
-            if stream_ids and claims.ClaimKind.STREAMS not in claim.lane.due:
-                claim.lane.due.append(claims.ClaimKind.STREAMS)
-
-            self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
-            self.counter.add(results)
-            self.report.timeouts += [result.timeout for result in results if result.timeout]
-            del self.uncollected[claim]
-            claim.jobs.difference_update(jobs)
-            if not claim.jobs:
-                claim.journal.delete()
-                self.claims.remove(claim)
-
-    def excuse_outage(self, result: Result) -> Result:
-        """Refund an attempt that an outage can explain, if the drain loop has seen one since the attempt started.
-
-        Behind a pooler, the drain loop's connection can survive a restart, so the server's start counts too.
-        """
-        if result.may_be_outage and max(get_server_start(), self.outage_at) >= (result.delivery.started_at or 0):
-            return result.delivery.interrupted(result)
-        return result
-
-
-class Timer:
-    """Becomes due at a fixed interval, for the first time after `first` seconds (by default, one interval)."""
-
-    def __init__(self, interval: float, *, first: float | None = None) -> None:
-        self.interval = interval
-        self.due_at = time.monotonic() + (interval if first is None else first)
-
-    def is_due(self) -> bool:
-        """Return True and restart the timer if it is due."""
-        if time.monotonic() < self.due_at:
-            return False
-        self.due_at = time.monotonic() + self.interval
-        return True
-
-
 class ThreadedDrain(Drain):
     """A drain that executes each lane on its own worker threads.
 
-    Only `work` and `work_alone` are started on those threads. They take jobs from a deque and append them to
-    `finished`.
+    `step` is one iteration of the loop. Only `should_stop_job` and its checks are called from other threads.
     """
 
     def __init__(
@@ -443,16 +289,16 @@ class ThreadedDrain(Drain):
         if self.isolated_jobs and not self.worker_count and not self.error:
             lane, jobs = self.isolated_jobs[0].claim.lane, deque(self.isolated_jobs)
             self.isolated_jobs = []
-            self.isolated_worker = self.start_worker(lane, partial(self.work_alone, lane, jobs))
+            self.isolated_worker = self.start_worker(lane, self.create_worker(lane, jobs).run_alone)
 
     def schedule_lane(self, lane: Lane) -> None:
         """Claim messages for a lane if it may, and start workers for its ready jobs."""
-        idle_workers = self.count_idle_workers(lane)
+        idle_workers = count_idle_workers(lane, self.lanes.values(), self.pool_size)
         job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
         if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers + len(job_requests))):
             self.fill_lane(lane, limit)
         for _ in range(min(idle_workers, len(lane.ready) - len(job_requests))):
-            self.start_worker(lane, partial(self.work, lane, lane.ready))
+            self.start_worker(lane, self.create_worker(lane, lane.ready).run)
         for request in job_requests:
             request.set()
 
@@ -484,70 +330,20 @@ class ThreadedDrain(Drain):
         slowest = max((other.longest_seconds for other in busy), default=0)
         return max(lane.longest_seconds, OCCUPIED_SECONDS) < min(slowest, self.exit_at - time.monotonic())
 
-    def count_idle_workers(self, lane: Lane) -> int:
-        """Return how many more workers the lane's concurrency and the process's limits allow."""
-        available = lane.concurrency - len(lane.workers)
-        if lane.is_atomic:
-            in_use = sum(len(other.workers) for other in self.lanes.values() if other.is_atomic)
-            usable = count_usable_by_one_type(self.pool_size - in_use, is_running=bool(lane.workers))
-            available = min(available, usable)
-        if lane.queue.source == OUTBOX and not lane.sends_alerts:
-            publishing = sum(len(other.workers) for other in self.lanes.values() if other.queue.source == OUTBOX)
-            available = min(available, MAX_PARALLEL_DESTINATIONS - publishing)
-        return max(available, 0)
+    def create_worker(self, lane: Lane, jobs: deque[Job]) -> Worker:
+        return Worker(
+            lane=lane,
+            jobs=jobs,
+            finished=self.finished,
+            reset_sql=self.threads.reset_sql,
+            should_stop=self.should_stop_job,
+        )
 
     def start_worker(self, lane: Lane, function: Callable[[], None]) -> Future[object]:
         worker = self.threads.start_worker(function)
         worker.add_done_callback(lambda _: self.worker_exited.set())
         lane.workers.add(worker)
         return worker
-
-    def work(self, lane: Lane, jobs: deque[Job]) -> None:
-        """Execute jobs until none is ready. Runs on a worker thread."""
-        # Resetting the database session after each message proves that the connection works. Keeping it open
-        # therefore saves a checkout from the pool and its health check.
-        session = Session(self.threads.reset_sql, pooled=True, keep_open=lane.is_atomic)
-        session.close_old_connections()
-        try:
-            if lane.is_atomic:
-                self.connect_and_request_job(lane, session, jobs)
-            # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.
-            turn = Timer(1)
-            while not turn.is_due():
-                try:
-                    job = jobs.popleft()
-                except IndexError:
-                    return
-                started = time.monotonic()
-                try:
-                    JobRunner(job, session, partial(self.should_stop_job, job)).run()
-                    if delivered := len(job.recorded) + len(job.unsaved):
-                        lane.observe((time.monotonic() - started) / delivered)
-                finally:
-                    self.finished.append(job)
-        finally:
-            session.connection.close()
-
-    def connect_and_request_job(self, lane: Lane, session: Session, jobs: deque[Job]) -> None:
-        """Connect before taking a job, because non-atomic handlers can occupy the whole pool for minutes.
-
-        Meanwhile, the drain loop releases the job to other processes. The worker then keeps its connection and
-        requests another job. Otherwise its lane could lose every turn to those handlers.
-        """
-        started = time.monotonic()
-        session.connection.ensure_connection()
-        has_waited = time.monotonic() - started >= tuning.RELEASE_UNSTARTED_SECONDS / 2
-        if has_waited and not jobs:
-            request = threading.Event()
-            lane.job_requests.append(request)
-            request.wait(JOB_REQUEST_SECONDS)
-
-    def work_alone(self, lane: Lane, jobs: deque[Job]) -> None:
-        """Execute jobs for one turn, and release the rest so that other lanes and drainers are not held up."""
-        try:
-            self.work(lane, jobs)
-        finally:
-            self.finished.extend(jobs)
 
     def reap_workers(self) -> None:
         for lane in self.lanes.values():

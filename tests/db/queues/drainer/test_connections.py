@@ -18,7 +18,7 @@ from queues.core import tuning
 from queues.core.dead_letters import ALERT_PREFIX
 from queues.core.sources import SOURCES
 from queues.db import fetch_value
-from queues.drainer import database, drain, loop, threads
+from queues.drainer import database, drain, loop, threads, worker_threads
 from queues.models import InboxMessage, OutboxMessage
 from queues.transports.routes import RESERVED_PREFIXES
 from tests.support.notifications import receive_webhooks
@@ -174,7 +174,7 @@ def test_pager_gets_each_alert_once_while_a_handler_has_the_only_connection(conf
 
 
 def test_alert_is_sent_while_other_destinations_occupy_every_publishing_thread(add_transport, monkeypatch):
-    monkeypatch.setattr(loop, "MAX_PARALLEL_DESTINATIONS", 1)
+    monkeypatch.setattr(worker_threads, "MAX_PARALLEL_DESTINATIONS", 1)
     alert_sent = threading.Event()
 
     def wait_for_alert(message):

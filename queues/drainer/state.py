@@ -1,0 +1,154 @@
+"""The lanes and claims of one drain, and the queries that poll, claim and record their messages.
+
+Nothing here starts a thread, so the threaded drain of a worker and the inline drain of a test share this code.
+"""
+
+import math
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from queues.core.outcomes import OutcomeKind
+from queues.core.sources import INBOX, Queue
+from queues.drainer import dispatch, record
+from queues.drainer.claim import claim_jobs
+from queues.drainer.counts import HandlerCounter
+from queues.drainer.crash_journal import State
+from queues.drainer.database import get_server_start
+from queues.drainer.delivery import Result
+from queues.drainer.lanes import Claim, Job, Lane
+from queues.perspectives import catch_up
+from queues.store import claims
+from queues.workers import circuits
+
+
+@dataclass
+class DrainReport:
+    """The results of a drain.
+
+    Attributes:
+        by_source: The number of results of each kind, by source.
+        more: The drain was stopped, so more messages may be due.
+        timeouts: The error messages of attempts that exceeded their time limit.
+    """
+
+    by_source: dict[str, Counter[OutcomeKind]] = field(default_factory=lambda: defaultdict(Counter))
+    more: bool = False
+    timeouts: list[str] = field(default_factory=list)
+
+    @property
+    def counts(self) -> Counter[OutcomeKind]:
+        return sum(self.by_source.values(), Counter())
+
+    @property
+    def messages(self) -> int:
+        return self.counts.total()
+
+
+class Drain:
+    """The lanes and claims of one drain, and the database operations on them."""
+
+    def __init__(self, sources: Sequence[str], journal_directory: Path, should_stop: Callable[[], bool]) -> None:
+        self.sources = sources
+        self.queues = [queue for source in sources for queue in dispatch.get_queues(source)]
+        self.journal_directory = journal_directory
+        self.should_stop = should_stop
+        self.lanes: dict[tuple[Queue, str], Lane] = {}
+        self.idle_catch_ups: set[Queue] = set()
+        """The perspectives whose catch-up, if they have one, needs no step before the next full poll."""
+        self.claims: set[Claim] = set()
+        self.finished: deque[Job] = deque()
+        self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
+        self.report = DrainReport()
+        self.counter = HandlerCounter()
+        self.outage_at = -math.inf
+        """When the drain loop last found the database unavailable, in seconds since the epoch."""
+
+    def poll(self, queue: Queue, *, full: bool) -> bool:
+        """Find the lanes of a queue that have due messages. Return True if the queue needs another poll.
+
+        Each poll first admits a batch of new and changed streams, which makes them claimable. More may remain.
+        A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
+        """
+        has_more = self.advance_catch_up(queue, full=full)
+        has_more |= claims.admit_streams(queue)
+        due = claims.find_due_lanes(queue, dispatch.get_lane_names(queue))
+        if full and queue.source == INBOX:
+            due |= dispatch.find_unhandled_lanes(queue)
+        for name, kinds in due.items():
+            if (queue, name) not in self.lanes:
+                self.lanes[queue, name] = Lane(queue, name, dispatch.get_handler(queue, name))
+            lane = self.lanes[queue, name]
+            lane.due.extendleft([kind for kind in kinds if kind not in lane.due])
+            if full:
+                lane.last_claimed = None
+        return has_more
+
+    def advance_catch_up(self, queue: Queue, *, full: bool) -> bool:
+        """Take a step of a perspective's catch-up, if it has one. Return True if another step can follow at once."""
+        if not queue.perspective or (not full and queue in self.idle_catch_ups):
+            return False
+        has_more = catch_up.advance(queue.perspective)
+        if has_more:
+            self.idle_catch_ups.discard(queue)
+        else:
+            self.idle_catch_ups.add(queue)
+        return has_more
+
+    def claim(self, lane: Lane, *, limit: int, per_stream: int) -> list[Job]:
+        """Claim up to `limit` messages of a lane, alternating between streams and unordered messages."""
+        while lane.due:
+            kind = lane.due.popleft()
+            jobs = claim_jobs(lane, kind, limit=limit, per_stream=per_stream, journal_directory=self.journal_directory)
+            if jobs:
+                lane.due.append(kind)
+                self.claims.add(jobs[0].claim)
+                return jobs
+        return []
+
+    def collect(self) -> None:
+        """Save the remaining results of finished jobs, and release their streams and unstarted messages.
+
+        After a database error, the next call continues with the same jobs.
+        """
+        for _ in range(len(self.finished)):
+            job = self.finished.popleft()
+            self.uncollected[job.claim].append(job)
+        circuits.write()
+
+        for claim, jobs in list(self.uncollected.items()):
+            saved = record.save([self.excuse_outage(result) for job in jobs for result in job.unsaved])
+            for result in saved:
+                claim.journal.set_state(result.delivery.index, State.IDLE)
+            jobs[0].recorded += saved
+            for job in jobs:
+                job.unsaved = []
+
+            results = [result for job in jobs for result in job.recorded]
+            deliveries = {delivery for job in jobs for delivery in job.deliveries}
+            unstarted = deliveries - {result.delivery for result in results}
+            stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
+            claim.lease.release([delivery.row.message_id for delivery in unstarted], stream_ids)
+            if unstarted:
+                claim.lane.last_claimed = None
+            if stream_ids and claims.ClaimKind.STREAMS not in claim.lane.due:
+                claim.lane.due.append(claims.ClaimKind.STREAMS)
+
+            self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
+            self.counter.add(results)
+            self.report.timeouts += [result.timeout for result in results if result.timeout]
+            del self.uncollected[claim]
+            claim.jobs.difference_update(jobs)
+            if not claim.jobs:
+                claim.journal.delete()
+                self.claims.remove(claim)
+
+    def excuse_outage(self, result: Result) -> Result:
+        """Refund an attempt that an outage can explain, if the drain loop has seen one since the attempt started.
+
+        Behind a pooler, the drain loop's connection can survive a restart, so the server's start counts too.
+        """
+        if result.may_be_outage and max(get_server_start(), self.outage_at) >= (result.delivery.started_at or 0):
+            return result.delivery.interrupted(result)
+        return result

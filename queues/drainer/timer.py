@@ -1,0 +1,18 @@
+"""A timer for a loop that asks in each iteration whether something is due."""
+
+import time
+
+
+class Timer:
+    """Becomes due at a fixed interval, for the first time after `first` seconds (by default, one interval)."""
+
+    def __init__(self, interval: float, *, first: float | None = None) -> None:
+        self.interval = interval
+        self.due_at = time.monotonic() + (interval if first is None else first)
+
+    def is_due(self) -> bool:
+        """Return True and restart the timer if it is due."""
+        if time.monotonic() < self.due_at:
+            return False
+        self.due_at = time.monotonic() + self.interval
+        return True
