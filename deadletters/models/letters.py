@@ -140,7 +140,8 @@ class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
 class DeadLetter(models.Model):
     """A message that was removed from its queue after failing, with the details of its latest failure.
 
-    Rows are created by the SQL function `move_to_dead_letters`. If a recovered message fails again, its letter is
+    Workers create the letters of queued messages with the SQL function `deadletters_move_batch`. Other SQL clients call
+    `move_to_dead_letters`, which does the same for one message. If a recovered message fails again, its letter is
     reopened and gains another `Occurrence`. The first block of fields follows Whizbang's documented schema.
 
     Attributes:

@@ -9,6 +9,7 @@ from django.db.models import Q
 from django.db.models.fields.json import KeyTransform
 from django.db.models.functions import Coalesce, Now
 
+from queues.core.outcomes import FailureReason
 from queues.models.fields import JSONTextField, timestamps_in_range
 
 
@@ -34,6 +35,8 @@ class WorkRow(models.Model):
         backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due
             within minutes of their last failure, so alerts go by their `scheduled_for`.
         failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
+        failure_reason: The `FailureReason` of the latest failure. While the message is queued, LEASE_EXPIRED means that
+            its last attempt crashed, so that the next one runs in isolation. See `queues.core.attempts`.
         position: Insertion order, which is also the delivery order within a stream.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
         cycle: The delivery cycle. It starts at 1, and each recovery increments it.
@@ -89,7 +92,7 @@ class PayloadRow(WorkRow):
     is_event = models.BooleanField(db_default=False)
     flags = models.IntegerField(null=True)
     status = models.IntegerField(db_default=1)
-    failure_reason = models.IntegerField(db_default=99)
+    failure_reason = models.IntegerField(db_default=FailureReason.UNKNOWN.value)
 
     class Meta:
         abstract = True
@@ -212,7 +215,7 @@ class PerspectiveEvent(WorkRow):
     perspective_name = models.CharField(max_length=200)
     event_id = models.UUIDField()
     status = models.IntegerField(db_default=0)
-    failure_reason = models.IntegerField(null=True, db_default=99)
+    failure_reason = models.IntegerField(null=True, db_default=FailureReason.UNKNOWN.value)
     created_at = models.DateTimeField(db_default=Now())
     claimed_at = models.DateTimeField(null=True)
 
