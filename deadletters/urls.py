@@ -14,7 +14,6 @@ from deadletters.web import (
     policies,
     search,
     sources,
-    subjects,
 )
 from deadletters.web.groups import detail as group_detail
 from deadletters.web.groups import listing as group_listing
@@ -35,6 +34,10 @@ from deadletters.web.queues import messages, subscriptions
 from deadletters.web.queues import views as queues
 from deadletters.web.recovery import pauses as recovery_pauses
 from deadletters.web.recovery import views as runs
+from deadletters.web.subjects import affected, erasure
+from deadletters.web.subjects import detail as subject_detail
+from deadletters.web.subjects import listing as subject_listing
+from deadletters.web.subjects import notes as subject_notes
 
 
 class SourceConverter(StringConverter):
@@ -99,12 +102,12 @@ urlpatterns = [
     path("groups/<uuid:group_id>/notes", group_detail.add_note, name="group_add_note"),
     path("groups/of/<str:fingerprint>", group_detail.by_fingerprint, name="group_by_fingerprint"),
     # Subjects
-    path("subjects/", subjects.subject_list, name="subject_list"),
-    path("subjects/affected", subjects.affected_list, name="affected_list"),
+    path("subjects/", subject_listing.subject_list, name="subject_list"),
+    path("subjects/affected", affected.affected_list, name="affected_list"),
     path("subjects/affected.csv", exports.affected_subjects, name="affected_export"),
-    path("subject/", subjects.subject, name="subject_detail"),
-    path("subject/erase", subjects.erase, name="subject_erase"),
-    path("subject/notes", subjects.add_note, name="subject_add_note"),
+    path("subject/", subject_detail.subject, name="subject_detail"),
+    path("subject/erase", erasure.erase, name="subject_erase"),
+    path("subject/notes", subject_notes.add_note, name="subject_add_note"),
     # Recovery runs
     path("runs/", runs.run_list, name="run_list"),
     path("runs/pause", recovery_pauses.pause, name="recovery_pause"),

@@ -1,0 +1,48 @@
+"""The subjects that a selection of letters affects."""
+
+from typing import Any
+
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
+from django.utils import timezone
+from django.views.decorators.http import require_safe
+
+from deadletters.base import permissions
+from deadletters.base.display.sections import Section, load_section
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import AffectedFilter
+from deadletters.reports import affected
+from deadletters.triage.groups.queries.filter_objects import get_filter_objects
+from deadletters.triage.letters.queries.sources import check_source
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.http import wants_fragment
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def affected_list(request: HttpRequest) -> HttpResponse:
+    """List the subjects of a group, a run or any letter filter. For htmx, only count them by type."""
+    try:
+        filters = AffectedFilter.parse(request.GET)
+        check_source(filters.source)
+    except ValidationError as error:
+        return invalid_request(request, error_message(error))
+    now = timezone.now()
+    context: dict[str, Any] = {"filters": filters, "now": now}
+
+    if wants_fragment(request):
+        context["counts"] = load_section(
+            "affected", lambda: affected.count_by_type(filters, now=now, is_page_section=True)
+        )
+        if request.headers.get("HX-Target") == "affected-figure":
+            return render(request, "deadletters/subjects/_affected_figure.html", context)
+        return render(request, "deadletters/subjects/_affected_counts.html", context)
+
+    is_first_page_of_all_types = not filters.subject_type and not filters.after
+    if is_first_page_of_all_types:
+        context["counts"] = Section(name="affected", value=affected.count_by_type(filters, now=now))
+    context["page"], context["caveats"] = affected.get_page(filters, now=now)
+    context["objects"] = get_filter_objects(filters)
+    return render(request, "deadletters/subjects/affected.html", context)

@@ -1,0 +1,166 @@
+"""The page of one subject."""
+
+from collections.abc import Mapping
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.db.models import Count, Q
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
+from django.utils import timezone
+from django.views.decorators.http import require_safe
+
+from deadletters.base import permissions
+from deadletters.base.display.sections import load_section
+from deadletters.base.exceptions import error_message
+from deadletters.base.filters import Cursor, LetterFilter
+from deadletters.base.rights import get_allowed_sources
+from deadletters.contents.subjects.queries import (
+    get_subject_key,
+    list_subject_queues,
+    names_subject,
+    select_subject_letters,
+)
+from deadletters.models import RecoveryStatus
+from deadletters.reports import subject_detail
+from deadletters.reports.changes import get_letters_state
+from deadletters.triage.letters import services
+from deadletters.triage.letters.queries import counts
+from deadletters.triage.letters.queries.detail import get_notes
+from deadletters.triage.letters.queries.notes import get_related_notes
+from deadletters.triage.letters.services.notes import explain_subject_refusal
+from deadletters.triage.queues.queries.messages import MessagePage, get_first_messages
+from deadletters.web.common import cli_hints
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.params import allow_params
+from deadletters.web.common.polling import skip_unchanged
+from deadletters.web.subjects.params import build_subject_url, get_subject_or_404
+
+MAX_QUEUED = 10
+"""The page shows up to this number of the subject's messages from each queue."""
+
+
+def _get_poll_state(request: HttpRequest) -> object:
+    """Return values that change whenever the page does, or None if every poll must render the page."""
+    subject_type, subject_id = get_subject_or_404(request)
+    if list_subject_queues(subject_type, subject_id):
+        return None  # The page shows the attempts of queued messages, and an attempt changes no letter.
+    return get_letters_state()
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params("type", "id", "after")
+@skip_unchanged(_get_poll_state)
+def subject(request: HttpRequest) -> HttpResponse:
+    """Show a subject's history, queued messages, letters and notes. `after` selects a later page of its letters."""
+    subject_type, subject_id = get_subject_or_404(request)
+    after = None
+    if request.GET.get("after"):
+        try:
+            after = Cursor.parse(request.GET["after"])
+        except ValidationError as error:
+            return invalid_request(request, error_message(error))
+    context = get_page_context(request, subject_type, subject_id, after)
+    return render(request, "deadletters/subjects/detail.html", context)
+
+
+def get_page_context(
+    request: HttpRequest, subject_type: str, subject_id: str, after: Cursor | None = None
+) -> dict[str, Any]:
+    """Return the context of `subjects/detail.html`."""
+    by_status = subject_detail.count_by_status(subject_type, subject_id)
+    total = sum(by_status.values())
+    page = subject_detail.get_letter_page(subject_type, subject_id, after, total=total)
+    letter_ids = [row.letter.pk for row in page.rows]
+    filters = _get_letter_filter(subject_type, subject_id)
+    notes_context = get_notes_context(request, subject_type, subject_id)
+    subject_key = notes_context["note_key"]
+
+    subject_url = build_subject_url("subject_detail", subject_type, subject_id)
+    poll_url = subject_url
+    if after:
+        poll_url = f"{subject_url}&after={after}"
+    erase_url = ""
+    if get_allowed_sources(request.user, permissions.PURGE).is_all:
+        erase_url = build_subject_url("subject_erase", subject_type, subject_id)
+
+    # Each button counts only the letters to which the user may apply its action.
+    triage_counts = _count_permitted(request, permissions.TRIAGE, subject_key, by_status)
+    recover_counts = _count_permitted(request, permissions.RECOVER, subject_key, by_status)
+    open_count = triage_counts.get(RecoveryStatus.PENDING, 0)
+    recovering_count = triage_counts.get(RecoveryStatus.RECOVERING, 0)
+
+    return {
+        **notes_context,
+        "subject_type": subject_type,
+        "subject_id": subject_id,
+        "subject_url": subject_url,
+        "poll_url": poll_url,
+        "erase_url": erase_url,
+        "by_status": by_status,
+        "total": total,
+        "open_total": by_status.get(RecoveryStatus.PENDING, 0),
+        "open_count": open_count,
+        "cancel_count": open_count + recovering_count,
+        "recoverable": counts.sum_statuses(recover_counts).recoverable,
+        "summary": subject_detail.get_summary(subject_type, subject_id),
+        "page": page,
+        "queued": load_section("queued messages", lambda: _list_queued(subject_type, subject_id)),
+        "related_notes": get_related_notes(letter_ids, ~Q(subject_key=subject_key)),
+        "timeline": subject_detail.get_timeline(page.rows, notes_context["notes"]),
+        "streams": subject_detail.get_streams(page.rows),
+        "filters": filters,
+        "commands": cli_hints.for_list(request, filters) if filters else (),
+    }
+
+
+def get_notes_context(request: HttpRequest, subject_type: str, subject_id: str) -> dict[str, Any]:
+    """Return the context of `components/notes.html`."""
+    subject_key = get_subject_key(subject_type, subject_id)
+    refusal = explain_subject_refusal(request.user, subject_type, subject_id)
+    return {
+        "refusal": refusal,
+        "notes": get_notes(subject_key=subject_key),
+        "note_url": build_subject_url("subject_add_note", subject_type, subject_id),
+        "note_key": subject_key,
+        "max_note": services.MAX_NOTE,
+        "can_triage": request.user.has_perm(permissions.TRIAGE) and not refusal,
+        "now": timezone.now(),
+    }
+
+
+def _list_queued(subject_type: str, subject_id: str) -> list[MessagePage]:
+    """Return the subject's first messages from each queue that has any."""
+    condition = names_subject(subject_type, subject_id)
+    pages = []
+    for source in list_subject_queues(subject_type, subject_id):
+        page = get_first_messages(source, condition, MAX_QUEUED)
+        if page.rows:
+            pages.append(page)
+    return pages
+
+
+def _count_permitted(
+    request: HttpRequest, permission: str, subject_key: UUID, by_status: Mapping[int, int]
+) -> Mapping[int, int]:
+    """Reduce a subject's counts by status to the letters for which the user has a permission."""
+    allowed_sources = get_allowed_sources(request.user, permission)
+    if allowed_sources.is_all:
+        return by_status
+    letters = select_subject_letters(subject_key).filter(allowed_sources.as_filter())
+    status_counts = letters.order_by().values_list("recovery_status").annotate(Count("pk", distinct=True))
+    return dict(status_counts)
+
+
+def _get_letter_filter(subject_type: str, subject_id: str) -> LetterFilter | None:
+    """Return the filter for a subject's letters, or None if the filter syntax cannot express this subject."""
+    try:
+        filters = LetterFilter.parse({"subject": f"{subject_type}:{subject_id}"})
+    except ValidationError:
+        return None
+    if filters.subject_pair != (subject_type, subject_id):
+        return None
+    return filters

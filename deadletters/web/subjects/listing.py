@@ -1,0 +1,77 @@
+"""The list of all subjects."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from django import forms
+from django.http import HttpRequest, HttpResponse
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_safe
+
+from deadletters.base import permissions
+from deadletters.base.filters import SubjectFilter
+from deadletters.base.labels import display_name
+from deadletters.contents.subjects import fields as subject_fields
+from deadletters.contents.subjects import listing as subjects
+from deadletters.contents.subjects import scan
+from deadletters.contents.subjects.rules import load_rules
+from deadletters.reports import affected
+from deadletters.reports.changes import get_letters_state
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.lists import bind_filter_form, render_list
+from deadletters.web.common.polling import skip_unchanged
+
+MAX_UNSEEN = 10_000
+"""The letters that wait for the subject rules are counted up to this number."""
+
+
+def _get_poll_state(_request: HttpRequest) -> object:
+    """Return values that change whenever the list does."""
+    return get_letters_state(), _count_unseen()
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@skip_unchanged(_get_poll_state)
+def subject_list(request: HttpRequest) -> HttpResponse:
+    """List the subjects. If there are none at all, suggest fields that could become subjects."""
+    context = bind_filter_form(request, SubjectFilter)
+    subject_types = subjects.list_filter_types()
+
+    fields = context["filter_form"].fields
+    type_choices = _get_type_choices(subject_types, selected_type=request.GET.get("type", ""))
+    fields["type"].widget = forms.Select(choices=type_choices)
+    for name in ("status", "sort"):  # These fields have a default instead of "Any".
+        fields[name].widget = forms.Select(choices=fields[name].choices)
+
+    filters = context.get("filters")
+    if filters:
+        page = subjects.get_page(filters)
+        unseen_count = _count_unseen()
+        has_subjects = bool(subject_types or page.rows)
+        context["page"] = replace(page, rows=affected.add_latest_letters(page.rows))
+        context["unseen"] = unseen_count
+        context["has_more_unseen"] = unseen_count == MAX_UNSEEN
+        context["has_subjects"] = has_subjects
+        context["now"] = timezone.now()
+        if not has_subjects and not unseen_count:
+            context["suggestions"] = subject_fields.suggest_fields()
+
+    if wants_fragment(request):
+        return render_list(request, "deadletters/subjects/_results.html", context)
+    return render_list(request, "deadletters/subjects/list.html", context)
+
+
+def _get_type_choices(subject_types: Iterable[str], selected_type: str) -> list[tuple[str, str]]:
+    """Return the choices of the type filter. They include `selected_type` even if no subject has that type."""
+    names = {*subject_types, selected_type}
+    names.discard("")
+    choices = [(name, display_name(name)) for name in sorted(names)]
+    return [("", _("Any")), *choices]
+
+
+def _count_unseen() -> int:
+    """Count the letters to which the current subject rules have not been applied yet."""
+    return len(scan.list_unseen(load_rules().version, MAX_UNSEEN))
