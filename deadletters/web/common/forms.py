@@ -81,11 +81,14 @@ class NoteCheckingForm(ActionForm):
     def is_valid_without_new_notes(self) -> bool:
         """Validate the form, add a conflict if a note may be newer than the page, and return True if it is valid."""
         self.is_valid()
-        seen, latest = self.cleaned_data.get("latest_note"), self.initial["latest_note"]
-        if seen not in (None, latest) and latest == NOTES_NOT_LOADED:
+        seen = self.cleaned_data.get("latest_note")
+        latest = self.initial["latest_note"]
+        if seen is None or seen == latest:
+            return not self.errors
+        if latest == NOTES_NOT_LOADED:
             message = _("The check for new notes failed. Nothing was sent. Reload the page, or confirm again anyway.")
             self.add_conflict(message=str(message), latest_note=latest)
-        elif seen is not None and max(seen, 0) < latest:
+        elif max(seen, 0) < latest:  # A page whose notes did not load has shown no notes.
             message = _("A note was added after you loaded the page. Nothing was sent. Read the note and try again.")
             self.add_conflict(message=str(message), latest_note=latest)
         return not self.errors

@@ -87,14 +87,16 @@ class LetterActionForm(ActionForm):
     def is_valid_and_current(self) -> bool:
         """Validate the form, and add a conflict if the letter has changed."""
         self.is_valid()
-        if self.cleaned_data.get("digest") not in (None, "", self.initial["digest"]):
+        submitted_digest = self.cleaned_data.get("digest")
+        if submitted_digest and submitted_digest != self.initial["digest"]:
             self.add_conflict(self.get_changes(), digest=self.initial["digest"], seen=urlencode(self.initial["seen"]))
         return not self.errors
 
     def get_changes(self) -> list[FieldChange]:
         """Compare what the user saw with the letter. Call this after validation."""
         changes = SeenField.compare(self.cleaned_data.get("seen"), self.initial["seen"])
-        if actor := get_last_actor(self.letter):
+        actor = get_last_actor(self.letter)
+        if actor:
             changes.append(FieldChange(str(_("Last action by")), None, actor))
         return changes
 
@@ -126,7 +128,8 @@ class RecoverForm(SendingForm):
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
-        self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})
+        submitted_fields = self.data.keys() - {"csrfmiddlewaretoken"}
+        self.fields["digest"].required = bool(submitted_fields)
 
     def clean_by_name(self) -> bool:
         """See `clean_by_position`."""

@@ -1,7 +1,6 @@
 """Actions on a letter's page: recover, triage and add a note."""
 
 from http import HTTPStatus
-from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
@@ -20,7 +19,7 @@ from deadletters.base.display import dates
 from deadletters.base.exceptions import error_message
 from deadletters.base.labels import letter_count
 from deadletters.lifecycle.transitions import RecoverResult
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, Note, RecoveryStatus
 from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
 from deadletters.triage.letters.queries.notes import get_related_notes
@@ -63,21 +62,27 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
-    # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
-    if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
-        has_seen_page = bool(form.cleaned_data["digest"])
-        response = services.recover(
-            dead_letter_id=letter.pk,
-            user=request.user,
-            ignore_eta=form.cleaned_data["ignore_eta"],
-            acknowledge_warnings=has_seen_page,
-            by_name=form.cleaned_data["by_name"],
-            by_position=form.cleaned_data["by_position"],
-        )
-        if response.is_sent:
-            return _succeed(request, letter, describe_recovery(response))
-        form.add_conflict(form.get_changes(), message=describe_recovery(response))
-    return render_letter(request, letter, status=form.status_code, rejected_form=form)
+    # If the status forbids a recovery, skip the check for changes. The service then refuses with a better explanation,
+    # and audits the attempt.
+    blocking_status = form.action.get_blocking_status(letter)
+    is_valid = form.is_valid() if blocking_status else form.is_valid_and_current()
+    if not is_valid:
+        return render_letter(request, letter, status=form.status_code, rejected_form=form)
+
+    # The digest comes from the letter's page, which shows the warnings. A script sends no digest.
+    has_seen_warnings = bool(form.cleaned_data["digest"])
+    recovery = services.recover(
+        dead_letter_id=letter.pk,
+        user=request.user,
+        ignore_eta=form.cleaned_data["ignore_eta"],
+        acknowledge_warnings=has_seen_warnings,
+        by_name=form.cleaned_data["by_name"],
+        by_position=form.cleaned_data["by_position"],
+    )
+    if not recovery.is_sent:
+        form.add_conflict(form.get_changes(), message=describe_recovery(recovery))
+        return render_letter(request, letter, status=form.status_code, rejected_form=form)
+    return _report_success(request, letter, describe_recovery(recovery))
 
 
 @require_permission(*TRIAGE_PERMISSIONS)
@@ -90,48 +95,74 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
         return invalid_request(request, _("Unknown action. Reload the page and try again."))
     authorize(request.user, action.permission, sources=[letter.source_table])
     form = TriageActionForm(letter, action, request.POST)
-    if form.is_valid_and_current():
-        changes = {field: form.cleaned_data[field] for field in action.fields}
-        try:
-            changed = services.change_letter(
-                dead_letter_id=letter.pk,
-                user=request.user,
-                action=action.name,
-                changes=changes,
-                reason=form.cleaned_data["reason"],
-            )
-        except ValidationError as exc:
-            form.add_service_error(exc)
-        else:
-            message = describe_triage(action, letter, changed)
-            return _succeed(request, letter, f"{message} {get_owner_warning(changes.get('owner'))}".strip())
-    return render_letter(request, letter, status=form.status_code, triage_form=form)
+    if not form.is_valid_and_current():
+        return render_letter(request, letter, status=form.status_code, triage_form=form)
+
+    changes = {field: form.cleaned_data[field] for field in action.fields}
+    try:
+        changed = services.change_letter(
+            dead_letter_id=letter.pk,
+            user=request.user,
+            action=action.name,
+            changes=changes,
+            reason=form.cleaned_data["reason"],
+        )
+    except ValidationError as error:
+        form.add_service_error(error)
+        return render_letter(request, letter, status=form.status_code, triage_form=form)
+    message = describe_triage(action, letter, changed)
+    owner_warning = get_owner_warning(changes.get("owner"))
+    return _report_success(request, letter, f"{message} {owner_warning}".strip())
 
 
 @require_permission(ACTIONS["note"].permission)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Add a note, which is accepted in any state. With `hold`, also hold the letter."""
+    """Add a note, which is accepted in any state. With `hold`, also hold the letter.
+
+    The service validates the text after it has checked the letter's source, so 403 takes precedence over 422.
+    """
     letter = get_letter_or_404(dead_letter_id, lock=True, with_payload=False)
     text = request.POST.get("text", "")
-    status = HTTPStatus.OK
-    errors: dict[str, Any] = {}
     try:
         note = services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
-    except ValidationError as exc:
-        status, errors = HTTPStatus.UNPROCESSABLE_ENTITY, {"note_error": error_message(exc), "note_text": text}
-    if not errors and request.POST.get("hold"):
+    except ValidationError as error:
+        return _render_rejected_note(request, letter, text, error)
+
+    if request.POST.get("hold"):
         return _hold_after_note(request, letter)
     if wants_fragment(request):
-        context = get_notes_context(request, letter) | errors
-        if not errors and "latest_note" in request.POST:
-            form = NoteCheckingForm(request.POST)
-            form.set_notes([other for other in get_related_notes([letter.pk]) if other != note])
-            context["added_note"] = note if form.is_valid_without_new_notes() else None
+        return _render_added_note(request, letter, note)
+    messages.success(request, _("Note added."))
+    return redirect_to_letter(request, letter.pk)
+
+
+def _render_rejected_note(request: HttpRequest, letter: DeadLetter, text: str, error: ValidationError) -> HttpResponse:
+    """Show the error and the submitted text, in the notes section for htmx and otherwise on the whole page."""
+    status = HTTPStatus.UNPROCESSABLE_ENTITY
+    if wants_fragment(request):
+        context = get_notes_context(request, letter)
+        context["note_error"] = error_message(error)
+        context["note_text"] = text
         return render(request, "deadletters/components/notes.html", context, status=status)
-    if errors:
-        return render_letter(request, get_letter_or_404(letter.pk), status=status, **errors)
-    return _succeed(request, letter, _("Note added."))
+    letter_with_payload = get_letter_or_404(letter.pk)
+    return render_letter(request, letter_with_payload, status=status, note_error=error_message(error), note_text=text)
+
+
+def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> HttpResponse:
+    """Render the notes section for htmx.
+
+    `RecoverForm` rejects a recovery if a note is newer than the page. `added_note` marks the user's own note as seen,
+    so that the user can recover the letter next. It is left out if another note has arrived that the user has not seen.
+    """
+    context = get_notes_context(request, letter)
+    if "latest_note" in request.POST:
+        other_notes = [other for other in get_related_notes([letter.pk]) if other != note]
+        form = NoteCheckingForm(request.POST)
+        form.set_notes(other_notes)
+        if form.is_valid_without_new_notes():
+            context["added_note"] = note
+    return render(request, "deadletters/components/notes.html", context)
 
 
 def _hold_after_note(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
@@ -141,7 +172,9 @@ def _hold_after_note(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
     except ValidationError as error:
         messages.warning(request, f"{_('Note added, but the letter was not held.')} {error_message(error)}")
     else:
-        outcome = describe_triage(ACTIONS["hold"], letter, changed) if changed else _("The letter was already held.")
+        outcome = _("The letter was already held.")
+        if changed:
+            outcome = describe_triage(ACTIONS["hold"], letter, changed)
         messages.success(request, f"{_('Note added.')} {outcome}")
     response = redirect_to_letter(request, letter.pk)
     if wants_fragment(request):
@@ -151,7 +184,9 @@ def _hold_after_note(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
 
 def describe_recovery(response: services.RecoverResponse) -> str:
     """Return the message for the result of a recovery request."""
-    at = dates.format_with_utc(response.at, get_current_timezone()) if response.at else _("an unknown time")
+    at = _("an unknown time")
+    if response.at:
+        at = dates.format_with_utc(response.at, get_current_timezone())
     params = {"by": response.by or _("another user"), "at": at, "warnings": " ".join(response.warnings)}
     return str(RECOVER_MESSAGES[response.result]) % params
 
@@ -171,7 +206,8 @@ def describe_triage(action: Action, letter: DeadLetter, changed: services.Change
     return f"{action.past_label} {letter_count(1)}."
 
 
-def _succeed(request: HttpRequest, letter: DeadLetter, message: str) -> HttpResponse:
+def _report_success(request: HttpRequest, letter: DeadLetter, message: str) -> HttpResponse:
+    """Show the message with the letter's new state. htmx gets the page's sections, and a browser gets a redirect."""
     if wants_fragment(request):
         return render_letter(request, get_letter_or_404(letter.pk), result_message=message)
     messages.success(request, message)

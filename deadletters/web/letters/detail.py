@@ -66,10 +66,13 @@ def _check_list(query: str) -> str:
 def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show a letter. `before` selects an older page of its timeline, which htmx can request on its own."""
     letter = get_letter_or_404(dead_letter_id)
-    before = datetime.fromisoformat(request.GET["before"]) if request.GET.get("before") else None
-    is_timeline = wants_fragment(request) and "before" in request.GET
-    template = "deadletters/letters/_timeline.html" if is_timeline else "deadletters/letters/detail.html"
-    return render(request, template, _get_context(request, letter, before))
+    before = None
+    if request.GET.get("before"):
+        before = datetime.fromisoformat(request.GET["before"])
+    context = _get_context(request, letter, before)
+    if wants_fragment(request) and "before" in request.GET:
+        return render(request, "deadletters/letters/_timeline.html", context)
+    return render(request, "deadletters/letters/detail.html", context)
 
 
 def _get_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
@@ -108,8 +111,9 @@ def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False, with_payload:
     """Return a letter. With `lock`, it cannot change until the request ends."""
     try:
         destinations.refresh(DeadLetter.objects.filter(pk=dead_letter_id))
-        load = queries.get_letter if with_payload else queries.get_letter_without_payload
-        return load(dead_letter_id, lock=lock)
+        if with_payload:
+            return queries.get_letter(dead_letter_id, lock=lock)
+        return queries.get_letter_without_payload(dead_letter_id, lock=lock)
     except DeadLetter.DoesNotExist as exc:
         raise Http404 from exc
 
@@ -129,13 +133,14 @@ def render_letter(
     context = _get_context(request, letter) | extra
     if triage_form:
         action = triage_form.action
-        if action.name in context["triage_forms"] and (action.has_form):
+        if action.name in context["triage_forms"] and action.has_form:
             context["triage_forms"][action.name] = triage_form
             context["opens_menu"] = action.is_in_menu
         else:
             context["rejected_form"] = triage_form
-    template = "_refresh.html" if wants_fragment(request) else "detail.html"
-    return render(request, f"deadletters/letters/{template}", context, status=status)
+    if wants_fragment(request):
+        return render(request, "deadletters/letters/_refresh.html", context, status=status)
+    return render(request, "deadletters/letters/detail.html", context, status=status)
 
 
 def redirect_to_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -146,7 +151,9 @@ def redirect_to_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpRespon
 def get_list_query(request: HttpRequest) -> str:
     """Return "?in=…" for the list from which the letter was opened, or "" if there is none."""
     filters = _get_list_filter(request)
-    return "" if filters is None else f"?{urlencode({LIST_PARAM: filters.query()})}"
+    if filters is None:
+        return ""
+    return "?" + urlencode({LIST_PARAM: filters.query()})
 
 
 def is_recoverable(letter: DeadLetter) -> bool:
@@ -168,21 +175,41 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
 
 def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]) -> list[tuple[str, str]]:
     """Return the choices of `RevealForm.field`."""
-    payload, headers, detail = (
-        [pointer for pointer, _value in islice(document.iter_secrets(), MAX_REVEAL_CHOICES)]
-        for document in (contents.payload, MaskedJSON(contents.headers), contents.detail)
-    )
-    # The latest occurrence repeats the letter's error, unless an earlier attempt reported another.
-    numbers = [each.number for index, each in enumerate(occurrences) if index or each.last_reported_error]
-    names = {each.pointer: each.name for each in read_arguments(contents.payload.value, contents.parameters) or ()}
-    return [
-        *((f"payload:{pointer}", display_name(names.get(pointer) or pointer or "/")) for pointer in payload),
-        *((f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer[1:])}) for pointer in headers),
-        *([("error", _("The error"))] if MASK in (contents.error or "") else []),
-        *((f"detail:{pointer}", _("Failure %(name)s") % {"name": display_name(pointer)}) for pointer in detail),
-        *((f"occurrence:{number}", _("The errors of failure %(number)s") % {"number": number}) for number in numbers),
-        ("bytes", _("The first 4,096 bytes of the raw payload")),
-    ]
+    choices = []
+
+    arguments = read_arguments(contents.payload.value, contents.parameters) or ()
+    argument_names = {argument.pointer: argument.name for argument in arguments}
+    for pointer in _list_secret_pointers(contents.payload):
+        name = argument_names.get(pointer) or pointer or "/"
+        choices.append((f"payload:{pointer}", display_name(name)))
+
+    for pointer in _list_secret_pointers(MaskedJSON(contents.headers)):
+        label = _("Header %(name)s") % {"name": display_name(pointer[1:])}
+        choices.append((f"header:{pointer}", label))
+
+    if MASK in (contents.error or ""):
+        choices.append(("error", _("The error")))
+
+    for pointer in _list_secret_pointers(contents.detail):
+        label = _("Failure %(name)s") % {"name": display_name(pointer)}
+        choices.append((f"detail:{pointer}", label))
+
+    for index, occurrence in enumerate(occurrences):
+        # The latest occurrence repeats the letter's error, unless an earlier attempt reported another.
+        is_latest = index == 0
+        if is_latest and not occurrence.last_reported_error:
+            continue
+        label = _("The errors of failure %(number)s") % {"number": occurrence.number}
+        choices.append((f"occurrence:{occurrence.number}", label))
+
+    choices.append(("bytes", _("The first 4,096 bytes of the raw payload")))
+    return choices
+
+
+def _list_secret_pointers(document: MaskedJSON) -> list[str]:
+    """Return the JSON pointers of a document's first masked values."""
+    secrets = islice(document.iter_secrets(), MAX_REVEAL_CHOICES)
+    return [pointer for pointer, _value in secrets]
 
 
 def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | None = None) -> dict[str, Any]:
@@ -233,7 +260,8 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "unnamed_notice": _(destinations.UNNAMED_NOTICE),
         **queries.get_notices(letter),
     }
-    if (filters := _get_list_filter(request)) is not None:
+    filters = _get_list_filter(request)
+    if filters is not None:
         context["list_filter"] = filters
         context["filter_objects"] = filter_objects.get_filter_objects(filters)
         context["adjacent"] = related.get_adjacent(letter, filters, now=now)
@@ -251,8 +279,9 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
     forms = {}
     for action in actions:
         if action.is_permitted(request.user, letter):
-            form = forms[action.name] = TriageActionForm(letter, action)
+            form = TriageActionForm(letter, action)
             form.initial["owner"] = letter.owner or request.user.get_username()
+            forms[action.name] = form
     return forms
 
 
@@ -265,9 +294,11 @@ def _get_poll_token(
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter | None:
+    if LIST_PARAM not in request.GET:
+        return None
     # An invalid list must not prevent an action, so only the GET views reject it.
     try:
-        return _parse_list(request.GET[LIST_PARAM]) if LIST_PARAM in request.GET else None
+        return _parse_list(request.GET[LIST_PARAM])
     except ValidationError:
         return None
 
