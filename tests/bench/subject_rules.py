@@ -11,7 +11,7 @@ from functools import partial
 from django.core.management import call_command
 from django.db import connection
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.contents.subjects import scan
 from deadletters.contents.subjects.rules import load_rules
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus, SubjectRule
@@ -53,7 +53,7 @@ def subject_backfill(bench: Bench) -> None:
 
     def reset() -> None:
         scan.continue_scan(3_600)
-        tasks.roll_up_counts()
+        periodic_work.roll_up_counts()
         search.update_index(3_600)
 
     def in_loop() -> Sample:
@@ -95,7 +95,11 @@ def subject_rule(bench: Bench) -> None:
         try:
             while not stop.is_set():
                 next_tick = time.monotonic() + 1  # A busy worker polls every second.
-                for work in (tasks.apply_subject_rules, tasks.roll_up_counts, tasks.update_index):
+                for work in (
+                    periodic_work.apply_subject_rules,
+                    periodic_work.roll_up_counts,
+                    periodic_work.update_index,
+                ):
                     work()
                 stop.wait(next_tick - time.monotonic())
             assert subjects.exists()

@@ -13,7 +13,7 @@ from django.utils import timezone
 from django_celery_beat.models import CrontabSchedule, IntervalSchedule, PeriodicTask
 from django_celery_beat.schedulers import ModelEntry
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.base.wakeups import wake_scheduler
 from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
 from deadletters.models import (
@@ -44,8 +44,8 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default"
 def test_roll_up_creates_groups():
     create_letter()
 
-    tasks.roll_up_counts()
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     assert FailureGroup.objects.count() == 1
     assert not GroupDelta.objects.exists()
@@ -54,10 +54,10 @@ def test_roll_up_creates_groups():
 def test_periodic_tasks_upgrade_fingerprints_and_delete_old_trends():
     letter = create_letter(error="ValueError: order 17")
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     assert GroupHour.objects.exclude(occurrence_count=0).count() == 2
 
-    tasks.cleanup()
+    periodic_work.cleanup()
 
     letter.refresh_from_db()
     assert letter.error_fingerprint_version == 4
@@ -67,9 +67,9 @@ def test_periodic_tasks_upgrade_fingerprints_and_delete_old_trends():
 def test_cleanup_marks_old_groups_as_ongoing():
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=2))
     create_letter(error="Other: x", dead_lettered_at=timezone.now())
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
-    tasks.cleanup()
+    periodic_work.cleanup()
 
     assert sorted(FailureGroup.objects.values_list("state", flat=True)) == ["new", "ongoing"]
 
@@ -162,8 +162,8 @@ def test_missed_schedule_runs_once():
 def test_duplicate_task_recovers_each_letter_once():
     letter = create_letter(next_recovery_at=timezone.now())
 
-    tasks.recover_due()
-    tasks.recover_due()
+    periodic_work.recover_due_letters()
+    periodic_work.recover_due_letters()
 
     (run,) = RecoveryRun.objects.all()
     assert run.items.get().dead_letter_id == letter.pk

@@ -12,7 +12,7 @@ from django.db.models import F
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.alerts.services import REARM_AFTER, check_rules
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
@@ -85,8 +85,8 @@ def create_rule(kind, channel="hook", **fields):
 
 def check():
     """Check the rules twice, which must not repeat anything, and publish the notifications."""
-    tasks.check_alerts()
-    tasks.check_alerts()
+    periodic_work.check_alerts()
+    periodic_work.check_alerts()
     drain("wh_outbox")
 
 

@@ -3,7 +3,7 @@
 import pytest
 from django.apps import apps
 
-from deadletters import bootstrap, tasks
+from deadletters import bootstrap, periodic_work
 from deadletters.models import AlertRule, IncidentScope
 from deadletters.standalone.environment import get_alert_channels, get_base_url
 from tests.support.admin_rows import admin_url
@@ -32,8 +32,8 @@ def test_rules_are_created_once_the_default_channel_exists(migrate):
 def test_a_channel_that_is_added_later_needs_no_migrate(settings):
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": URL}}
 
-    tasks.check_alerts()
-    tasks.check_alerts()
+    periodic_work.check_alerts()
+    periodic_work.check_alerts()
 
     assert AlertRule.objects.count() == 3
 

@@ -25,7 +25,7 @@ from deadletters.models import (
     SourceCount,
     SubjectCount,
 )
-from deadletters.tasks import cleanup
+from deadletters.periodic_work import cleanup
 from deadletters.triage.groups.refingerprint import update_groups
 from queues import Subject, handles, on_dead_letter, send
 from queues.core.exceptions import InvalidSetting

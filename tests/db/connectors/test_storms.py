@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.alerts.incidents import check
 from deadletters.base.filters import LetterFilter
 from deadletters.common import stack_traces
@@ -130,7 +130,7 @@ def test_letters_with_different_warnings_do_not_share_a_decision(memory, codes):
 
 
 def test_import_with_a_backlog_gives_way_to_other_work_after_its_time(memory, monkeypatch):
-    monkeypatch.setattr(tasks, "IMPORT_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(periodic_work, "IMPORT_INTERVAL_SECONDS", 0)
     memory.failed += [build_failure(number) for number in range(3)]
 
     runs = periodic.run_due(everything=True)

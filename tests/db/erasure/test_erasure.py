@@ -12,7 +12,7 @@ from django.db import connection
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.alerts.services import check_rules
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
@@ -126,12 +126,12 @@ def spread_subject(lead, settings, subject_id):
         send("test.Mail", payload, stream=f"customer-{subject_id}", headers={"customer": subject_id})
         drain()
     first, second, _third = DeadLetter.objects.order_by("dead_lettered_at")
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     check_rules()
     create_letter(subjects=[("customer", subject_id)], error=f"mail to {NAME} bounced", envelope_raw=mention.encode())
     create_letter(subjects=[("customer", subject_id), ("order", "7")], payload=json.dumps({"name": NAME}))
     other = create_letter(error="KeyError: unrelated")
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     AlertRule.objects.create(name="Summary", kind="spike", threshold=1, minutes=525_600, channel="chat")
     check_rules()
     move_manually(
@@ -170,7 +170,7 @@ def spread_subject(lead, settings, subject_id):
     log_attempt(failure_message=mention, failure_detail={"to": mention})
     detail = {"subjects": [{"type": "customer", "id": subject_id}]}
     log_attempt(failure_message=NAME, failure_detail=detail)
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     search.update_index()
     return api, other
 
@@ -191,7 +191,7 @@ def test_erased_subject_is_in_no_table(lead, settings, subject_id):
     assert (result.code, report["letters"], report["remaining_letters"]) == (0, 5, 0)
     assert [kept for kept in report["kept"] if kept["tables"]] == []
     assert find_in_database(*traces) == set()
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     search.update_index()
     assert find_in_database(*traces) == set()
     assert list(DeadLetter.objects.exclude(message_type="deadletters.Alert")) == [other]
@@ -330,7 +330,7 @@ def test_run_loses_its_patch_with_its_last_letter(lead):
 
 def test_group_of_another_letter_loses_the_id_but_the_letter_is_kept(lead):
     create_letter(error=f"KeyError: {EMAIL}")
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     search.update_index()
 
     assert get_kept(erase(lead)) == {"other_letters": 1}
@@ -526,25 +526,25 @@ def test_purge_and_retention_replace_what_a_group_copied(lead, settings):
     same_error = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 4}
     older = create_letter(error="mailbox of Birchwood is full", status=RecoveryStatus.RECOVERED, **same_error)
     sample = create_letter(error=f"mailbox of {NAME} is full", subjects=CUSTOMER, **same_error)
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     group = FailureGroup.objects.get(title__contains=NAME)
 
     services.purge_letters(user=lead, dead_letter_ids=[sample.pk], reason="x")
     assert find_in_database(NAME, EMAIL) == set()
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     assert FailureGroup.objects.get().title == older.error_text
 
-    tasks.apply_retention()
+    periodic_work.apply_retention()
     assert find_in_database("Birchwood") == set()
 
     newer = create_letter(error="mailbox of Cedar is full", **same_error)
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     assert FailureGroup.objects.get(pk=group.pk).title == newer.error_text
 
 
 def test_purge_replaces_a_title_that_only_looks_like_an_exception_type(lead):
     letter = create_letter(error=f"{NAME}: no such user")
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     services.purge_letters(user=lead, dead_letter_ids=[letter.pk], reason="x")
 
@@ -560,7 +560,7 @@ def test_purge_keeps_the_exception_type_and_cleans_a_merged_group(lead):
     merge_groups(target_id=get_letter_group(kept).pk, merged_ids=[merged.pk], user=lead)
 
     services.purge_letters(user=lead, dead_letter_ids=[first.pk, second.pk], reason="x")
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     assert find_in_database(NAME) == set()
     assert FailureGroup.objects.get(pk=titled.pk).title == "ValueError"

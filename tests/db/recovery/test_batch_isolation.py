@@ -4,7 +4,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.base.filters.selection import Letters
 from deadletters.lifecycle.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, PolicyUpdateJob, RecoveryItem, RecoveryRun, RecoveryStatus
@@ -95,9 +95,9 @@ def test_policy_update_does_not_wait_for_a_locked_letter():
 
     with transaction.atomic():
         DeadLetter.objects.select_for_update().get(pk=locked.pk)
-        run_concurrently(tasks.recover_due)
+        run_concurrently(periodic_work.recover_due_letters)
     assert scheduled_letter_ids() == [id_set(unlocked)]
     assert PolicyUpdateJob.objects.exists()
 
-    tasks.recover_due()
+    periodic_work.recover_due_letters()
     assert not PolicyUpdateJob.objects.exists()

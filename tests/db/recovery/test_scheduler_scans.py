@@ -7,7 +7,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.lifecycle.policies import apply
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryRun, RecoveryStatus
 from deadletters.recovery import scheduler
@@ -111,8 +111,8 @@ def test_task_applies_group_holds_before_recovering(operator):
     )
     apply.PolicyUpdateJob.objects.create(group_id=group.pk)
 
-    tasks.recover_due()
-    tasks.recover_due()
+    periodic_work.recover_due_letters()
+    periodic_work.recover_due_letters()
 
     assert refreshed(held).recovery_status == RecoveryStatus.HELD
     assert scheduled_letter_ids() == [id_set(free)]

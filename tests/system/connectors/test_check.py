@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 
-from deadletters import bootstrap, tasks
+from deadletters import bootstrap, periodic_work
 from deadletters.client import check_task
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
@@ -105,7 +105,7 @@ def test_the_task_fails_causes_an_alert_and_can_be_recovered(service, lea, setti
         assert letter.destination == "invoices"
         assert f" {live_server.url}{letter.get_absolute_url()}" in service.output
         rollup.roll_up()
-        tasks.check_alerts()
+        periodic_work.check_alerts()
         drain("wh_outbox")
         assert [check_task.NAME in webhook["title"] for webhook in webhooks] == [True]
 

@@ -226,7 +226,7 @@ def test_dumpdata_flush_and_loaddata_restore_the_same_state(host):
     )
     host.evaluate("""
         from django.core.management import call_command
-        from deadletters.tasks import roll_up_counts
+        from deadletters.periodic_work import roll_up_counts
         from queues import append_event, send
 
         for is_rolled_up in (True, False):

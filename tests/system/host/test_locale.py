@@ -8,7 +8,7 @@ from bs4 import BeautifulSoup
 from django.utils import timezone
 
 from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RunState
-from deadletters.tasks import roll_up_counts
+from deadletters.periodic_work import roll_up_counts
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.rows import insert_row

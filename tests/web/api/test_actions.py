@@ -9,7 +9,7 @@ import pytest
 from django.db import connection
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.models import IdempotencyKey, ItemState, OperatorAction, RecoveryRun, RecoveryStatus, RunState
 from tests.support.api import ROOT, APIClient, get_invalid_fields
 from tests.support.factories import create_letter, create_run
@@ -203,7 +203,7 @@ def test_cleanup_deletes_only_expired_keys(api):
     IdempotencyKey.objects.update(created_at=timezone.now() - timedelta(hours=25))
     api.post("runs/", OPEN_LETTERS, idempotency_key="new")
 
-    tasks.cleanup()
+    periodic_work.cleanup()
 
     assert IdempotencyKey.objects.get().created_at > timezone.now() - timedelta(hours=1)
 

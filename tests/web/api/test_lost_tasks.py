@@ -12,7 +12,7 @@ from django.db import connection, transaction
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING, WarningCode
 from deadletters.connectors.celery import reachability, running
 from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
@@ -334,7 +334,7 @@ def test_deliveries_expire_and_go_with_their_source(worker, admin_user):
 
     for hours, count in [(0, 3), (2, 2), (15 * 24, 1)]:
         TaskDelivery.objects.update(reported_at=Now() - timedelta(hours=hours))
-        tasks.cleanup()
+        periodic_work.cleanup()
         assert TaskDelivery.objects.count() == count
     remove_source(user=admin_user, name=worker.source)
     assert not TaskDelivery.objects.exists()

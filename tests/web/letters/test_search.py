@@ -12,7 +12,7 @@ from django.db.models import F, Func, TextField
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.base.filters import LetterFilter
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.contents.payloads import letters as masked
@@ -48,7 +48,7 @@ def add_rule(settings):
 
 
 def is_index_due():
-    (state,) = periodic.get_states([work for work in tasks.list_work() if work.name == "index letters"])
+    (state,) = periodic.get_states([work for work in periodic_work.list_work() if work.name == "index letters"])
     return state.is_needed
 
 
@@ -107,7 +107,7 @@ def test_letter_is_searchable_only_after_the_periodic_task_has_masked_it(page):
     response = page.get("/letters/", {"q": "needle"})
     assert (get_row_ids(response), get_limits(response)) == ([], {"index"})
 
-    tasks.update_index()
+    periodic_work.update_index()
 
     assert list_ids(page, q="needle") == [letter.pk]
 
@@ -253,7 +253,7 @@ def test_stale_text_is_never_used_and_is_rebuilt_by_itself(page, settings):
         for terms in ({"q": "acct-1"}, {"payload": "acct-1"}, {"attribute": "payload=ACCT-123456"}):
             response = page.get("/letters/", terms)
             assert (get_row_ids(response), get_limits(response)) == ([], {"index"} if is_stale else set())
-        tasks.update_index()
+        periodic_work.update_index()
     assert len(list_ids(page, payload=MASK)) == len(letters)
 
 

@@ -14,7 +14,7 @@ from django.core.management import call_command
 from django.urls import include, path
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.connectors.celery.connector import LocalDashboard
 from deadletters.connectors.importing.importer import run_import
@@ -337,6 +337,6 @@ def test_cleanup_deletes_old_workers_except_the_last_of_a_source():
     create_worker("billing", 8 * DAY)
     create_worker("shop", 9 * DAY)
 
-    tasks.cleanup()
+    periodic_work.cleanup()
 
     assert list(SourceWorker.objects.order_by("pk")) == kept

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 from django.db.models import F
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.client.storage.counts import TaskCounter
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS, MAX_TASKS, RESERVED_TASKS, add_counts
 from deadletters.connectors.remote.services import remove_source
@@ -143,7 +143,7 @@ def test_counts_are_deleted_after_a_week_or_with_their_source():
     RemoteWorker().beat(counts_sequence=1, task_counts={"old": LOGGED, "new": LOGGED})
     TaskCount.objects.filter(task="old").update(hour=F("hour") - timedelta(days=8))
 
-    tasks.cleanup()
+    periodic_work.cleanup()
     assert TaskCount.objects.get().task == "new"
 
     remove_source(user=create_user("lea", "Leads"), name="billing", reason="Retired")

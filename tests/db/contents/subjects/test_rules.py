@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 from django.db.models import F
 
-from deadletters import checks, tasks
+from deadletters import checks, periodic_work
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.contents.subjects import expressions, scan
@@ -57,7 +57,7 @@ def purge_with_sql(letter):
 
 
 def is_scan_needed():
-    (state,) = periodic.get_states([work for work in tasks.list_work() if work.name == "apply subject rules"])
+    (state,) = periodic.get_states([work for work in periodic_work.list_work() if work.name == "apply subject rules"])
     return state.is_needed
 
 
@@ -90,7 +90,7 @@ def test_scan_follows_the_setting_and_covers_letters_that_sql_has_moved(settings
 
     settings.DEADLETTERS = {"SUBJECT_RULES": [{"subject": "order", "id": "body.order_id", "source": "in*"}]}
     assert is_scan_needed()
-    tasks.apply_subject_rules()
+    periodic_work.apply_subject_rules()
     assert (list_ids(), is_scan_needed()) == (["42"], False)
     move_with_sql()
     assert is_scan_needed()
@@ -110,16 +110,16 @@ def test_scan_ends_although_a_search_entry_has_no_letter():
 
 
 def test_scan_gives_way_to_due_messages_and_asks_to_continue(handlers, monkeypatch):
-    monkeypatch.setattr(tasks, "SCAN_STEP_SECONDS", 0)
+    monkeypatch.setattr(periodic_work, "SCAN_STEP_SECONDS", 0)
     handles("test.Order")(lambda message: None)
     create_rule()
     for _ in range(3):
         create_letter()
 
     send("test.Order", {})
-    assert (tasks.apply_subject_rules(), len(list_ids())) == (True, 1)
+    assert (periodic_work.apply_subject_rules(), len(list_ids())) == (True, 1)
     drain()
-    assert (tasks.apply_subject_rules(), len(list_ids())) == (False, 3)
+    assert (periodic_work.apply_subject_rules(), len(list_ids())) == (False, 3)
 
 
 def test_letter_keeps_the_subject_from_the_headers_of_an_earlier_failure(settings):
@@ -169,7 +169,7 @@ def test_deletion_applies_the_rules_first(rule, lead, settings, route):
     if route == "purge":
         services.purge_letters(user=lead, dead_letter_ids=[held.pk, other.pk], reason="x")
     else:
-        tasks.apply_retention()
+        periodic_work.apply_retention()
 
     assert list(DeadLetter.objects.all()) == [held]
 
@@ -359,25 +359,25 @@ def test_hold_outlasts_a_different_failure(handlers, lead, target):
 
     send("test.Order", {})
     drain()
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     letter = DeadLetter.objects.get()
     hold(**{"group_id": get_letter_group(letter).pk} if target == "group" else {})
 
     services.recover(dead_letter_id=letter.pk, user=lead)
     drain()
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     assert (list_ids(), purge_with_sql(letter)) == (["1", "42"], "legal_hold")
 
 
 def test_group_hold_covers_a_letter_from_sql_before_it_joins_the_group():
     move_with_sql()
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     hold(group_id=get_letter_group(DeadLetter.objects.get()).pk)
 
     letter = move_with_sql()
     assert purge_with_sql(letter) == "rules_pending"
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
     assert purge_with_sql(letter) == "legal_hold"
 
 
@@ -387,7 +387,7 @@ def test_group_hold_on_an_earlier_failure_outlasts_refingerprinting():
     hold(group_id=get_letter_group(letter).pk)
     DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint="a" * 16, error_fingerprint_version=4)
 
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     assert purge_with_sql(letter) == "legal_hold"
 

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.common.failures.failure import Failure
 from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.policies.queries import PolicyScope
@@ -141,7 +141,7 @@ def test_new_letter_of_a_held_group_is_neither_exhausted_nor_sent(fail, recoveri
 
     fail(uuid4())
     refingerprint.update_groups()
-    tasks.recover_due()
+    periodic_work.recover_due_letters()
 
     assert get_statuses() == {RecoveryStatus.HELD}
     assert not own(RecoveryRun).exists()
@@ -187,7 +187,7 @@ def test_letter_moved_by_sql_is_not_sent_before_its_group_is_known(monkeypatch):
     fail_by_sql(uuid4())
     monkeypatch.setattr(refingerprint, "refingerprint", lambda: 0)  # As if it had a backlog.
 
-    tasks.recover_due()
+    periodic_work.recover_due_letters()
 
     assert not own(RecoveryRun).exists()
     assert own(DeadLetter).get().next_recovery_at > timezone.now()

@@ -1,5 +1,6 @@
 """A poll wakes only the sources in which a worker could make progress."""
 
+from collections import Counter
 from datetime import timedelta
 from uuid import uuid4
 
@@ -8,14 +9,14 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.models import F
 from django.db.models.functions import Now
 
-from queues import append_event, handles, projects, publish, send, tasks
+from queues import append_event, drainer, handles, projects, publish, send, tasks
 from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.drainer import DrainReport
 from queues.drainer.threads import Threads
 from queues.models import Destination, InboxMessage, PendingWakeup, ServiceInstance, SourcePause
 from queues.perspectives import subscribe
-from queues.upkeep import polling
+from queues.upkeep import merging, polling
 from queues.upkeep.polling import find_due_sources
 from tests.support.queued import create_worker
 
@@ -106,14 +107,14 @@ def test_unanswered_wakeup_is_repeated_at_growing_intervals(sent):
 
 def test_backlog_of_wakeups_is_merged_into_a_later_one(sent, monkeypatch):
     drains = []
-    monkeypatch.setattr(tasks, "drain", lambda *sources, **_: drains.append(sources) or DrainReport())
-    monkeypatch.setattr(tasks, "MERGE_SECONDS", 3600)
-    monkeypatch.setattr(tasks, "_empty_drains", tasks.Counter())
+    monkeypatch.setattr(drainer, "drain", lambda *sources, **_: drains.append(sources) or DrainReport())
+    monkeypatch.setattr(merging, "MERGE_SECONDS", 3600)
+    monkeypatch.setattr(merging, "_empty_drains", Counter())
 
     for _ in range(100):
-        tasks.drain_source(INBOX)
+        tasks.drain(INBOX)
 
-    assert len(drains) == tasks.MAX_EMPTY_DRAINS
+    assert len(drains) == merging.MAX_EMPTY_DRAINS
     assert {(wakeup.args, wakeup.delay_seconds) for wakeup in sent} == {((INBOX,), 3600)}
 
 

@@ -7,7 +7,7 @@ import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.base.exceptions import StaleChange
 from deadletters.contents.errors.fingerprints import VERSION
 from deadletters.lifecycle.policies import apply
@@ -74,7 +74,7 @@ def test_letters_moved_by_sql_are_grouped_by_current_rules(errors, sizes):
     for error in errors:
         move_with_sql(send("test.Any", {}).message_id, error=error)
 
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     assert [group.letters for group in FailureGroup.objects.all()] == sizes
     assert {occurrence.error_fingerprint_version for occurrence in Occurrence.objects.all()} == {VERSION}

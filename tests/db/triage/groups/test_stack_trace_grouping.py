@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.models import DeadLetter
 from queues import send
 from tests.support.grouping import get_letter_group
@@ -59,7 +59,7 @@ def test_each_bug_gets_one_group(template):
         for occurrence in OCCURRENCES
     ]
 
-    tasks.roll_up_counts()
+    periodic_work.roll_up_counts()
 
     groups = [get_letter_group(DeadLetter.objects.get(pk=letter_id)) for letter_id in letter_ids]
     assert groups[0] == groups[1] != groups[2] == groups[3]

@@ -12,7 +12,7 @@ from django.core.management import CommandError, call_command
 from django.db import models
 from django.utils import timezone
 
-from deadletters import tasks
+from deadletters import periodic_work
 from deadletters.base import lines
 from deadletters.conf import conf
 from deadletters.models import (
@@ -80,7 +80,7 @@ def test_nothing_is_deleted_until_retention_is_configured(settings):
     settings.DEADLETTERS = {}
     create_old_letter()
 
-    assert tasks.apply_retention() == 0
+    assert periodic_work.apply_retention() == 0
     with pytest.raises(CommandError, match="RETENTION_DAYS"):
         run_command("apply-retention")
 
@@ -89,7 +89,7 @@ def test_only_closed_statuses_expire():
     for status in RecoveryStatus:
         create_old_letter(status)
 
-    assert tasks.apply_retention() == 3
+    assert periodic_work.apply_retention() == 3
     remaining = set(DeadLetter.objects.values_list("recovery_status", flat=True))
     assert remaining == {RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD}
 
@@ -102,7 +102,7 @@ def test_each_period_starts_when_the_letter_was_closed():
         create_old_letter(RecoveryStatus.PERMANENTLY_FAILED, closed_days_ago=89),
     }
 
-    tasks.apply_retention()
+    periodic_work.apply_retention()
 
     assert set(DeadLetter.objects.all()) == kept
 
@@ -130,7 +130,7 @@ def test_group_hold_keeps_the_letters_that_a_policy_gave_up():
     rollup.roll_up()
     FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now())
 
-    tasks.apply_retention()
+    periodic_work.apply_retention()
 
     assert DeadLetter.objects.get() == by_policy
 
@@ -165,21 +165,21 @@ def test_archive_restores_every_row_exactly(archive_dir, sql):
     Note.objects.create(subject_key=letter.subjects.get().subject_key, text="On the order", author="ann")
     before = dump()
 
-    assert tasks.apply_retention() == 2
+    assert periodic_work.apply_retention() == 2
     assert not any(dump())
     path = str(archive_dir / OperatorAction.objects.get(action="retention").after["archive"])
 
     assert run_command("unarchive", path) == {"file": path, "restored": 2, "skipped": 0}
     assert run_command("unarchive", path)["skipped"] == 2
     assert dump() == before
-    assert tasks.apply_retention() == 0, "The retention period starts again."
+    assert periodic_work.apply_retention() == 0, "The retention period starts again."
 
 
 def test_archive_is_restored_from_the_storage_by_its_audited_name(settings):
     settings.STORAGES = {**settings.STORAGES, "archive": {"BACKEND": "django.core.files.storage.InMemoryStorage"}}
     settings.DEADLETTERS = {"RETENTION_DAYS": PERIODS, "RETENTION_STORAGE": "archive"}
     create_old_letter()
-    tasks.apply_retention()
+    periodic_work.apply_retention()
     name = OperatorAction.objects.get(action="retention").after["archive"]
 
     assert run_command("unarchive", name) == {"file": name, "restored": 1, "skipped": 0}
@@ -196,7 +196,7 @@ def test_storage_error_deletes_nothing(archive_dir):
     create_old_letter()
 
     with pytest.raises(NotADirectoryError):
-        tasks.apply_retention()
+        periodic_work.apply_retention()
 
     assert DeadLetter.objects.count() == 1
 
@@ -225,7 +225,7 @@ def test_letter_that_compresses_like_a_bomb_is_restored_with_its_view(archive_di
     monkeypatch.setattr(lines, "MIN_COST", 10_000)
     letter = create_old_letter()
     DeadLetter.objects.update(envelope_raw=bytes(1_000_000), envelope={"decoded": "[42]"})
-    tasks.apply_retention()
+    periodic_work.apply_retention()
 
     with next(archive_dir.rglob("*.gz")).open("rb") as file:
         retention.restore_archive(file, user=lead)
@@ -240,7 +240,7 @@ def test_letter_that_could_not_be_restored_is_kept(monkeypatch):
     large, _small = create_old_letter(), create_old_letter()
     DeadLetter.objects.filter(pk=large.pk).update(envelope_raw=bytes(100_000))
 
-    assert tasks.apply_retention() == 1
+    assert periodic_work.apply_retention() == 1
     assert DeadLetter.objects.get() == large
 
 

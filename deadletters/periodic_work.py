@@ -1,0 +1,190 @@
+"""The dashboard's periodic work: `list_work` says what runs and how often, and the functions below do the work.
+
+All state is in the database, so each function is safe to repeat or interrupt.
+"""
+
+import time
+from functools import partial
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db.models import Exists, OuterRef, Q
+from django.db.models.functions import Now
+
+from deadletters.alerts.services import check_rules, get_check_interval
+from deadletters.base.wakeups import APPLY_CHANGES, DISPATCHER
+from deadletters.connectors import Connector
+from deadletters.connectors.celery import reception, running, task_counts, workers
+from deadletters.connectors.importing import importer
+from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
+from deadletters.connectors.registry import get_connectors
+from deadletters.contents.subjects import scan
+from deadletters.lifecycle.policies import apply
+from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
+from deadletters.models import (
+    ConnectorState,
+    DeadLetter,
+    FailureGroup,
+    GroupDelta,
+    IdempotencyKey,
+    MessageSuccess,
+    PolicyUpdateJob,
+    RecoveryRun,
+    SourceWorker,
+    SubjectDelta,
+)
+from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT, HAS_UNPARSED_ERROR
+from deadletters.recovery import builds, dispatcher, scheduler, timeouts
+from deadletters.reports import progress
+from deadletters.triage.groups import refingerprint, rollup
+from deadletters.triage.letters import search
+from deadletters.triage.letters.services import retention
+from queues.conf import conf
+from queues.models import ServiceInstance
+from queues.upkeep import periodic, polling
+
+INDEX_SECONDS = 3
+"""Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
+SCAN_SECONDS = 3
+SCAN_STEP_SECONDS = 0.25
+"""After each step of this length, the scan for subjects gives way to any messages that are due."""
+SPOOL_INTERVAL_SECONDS = 45
+"""Workers import their own spool at once. The periodic import only finds what a stopped worker has left."""
+
+Work = partial(periodic.Work, role=DISPATCHER.role)
+
+
+class AlertRulesFailed(Exception):
+    """Some alert rules could not be checked. The others were."""
+
+
+def list_work() -> list[periodic.Work]:
+    """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
+    return [
+        *_list_imports(),
+        Work(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
+        Work(name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True),
+        Work(
+            name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True, is_urgent=True
+        ),
+        Work(
+            name=APPLY_CHANGES,
+            function=apply_changes,
+            seconds=300,
+            is_needed=lambda: Q(Exists(PolicyUpdateJob.objects.all())),
+        ),
+        Work(name="recover due letters", function=recover_due_letters, entry=RECOVERY_SCHEDULE),
+        Work(name="check builds", function=builds.check, is_needed=_has_new_workers),
+        Work(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
+        Work(name="sweep recoveries", function=timeouts.sweep),
+        *progress.WORK,
+        Work(name="apply retention", function=apply_retention),
+        Work(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
+        Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
+        Work(name="clean up letters", function=cleanup, seconds=300),
+    ]
+
+
+def _list_imports() -> list[periodic.Work]:
+    try:
+        connectors = get_connectors()
+    except ImproperlyConfigured:  # This must not stop the other work.
+        return [Work(name="import letters", function=get_connectors)]
+    return [
+        Work(
+            name=f"import {name}",
+            function=partial(import_letters, connector),
+            seconds=SPOOL_INTERVAL_SECONDS if connector.kind.is_worker else IMPORT_INTERVAL_SECONDS,
+        )
+        for name, connector in connectors.items()
+        if connector.polls
+    ]
+
+
+def _has_ungrouped() -> Q:
+    return (
+        Q(Exists(GroupDelta.objects.all()))
+        | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
+        | Q(Exists(DeadLetter.objects.filter(HAS_UNPARSED_ERROR)))
+        | Q(Exists(refingerprint.select_unchecked()))
+        | Q(Exists(refingerprint.select_revised()))
+        | Q(Exists(SubjectDelta.objects.all()))
+        | Q(Exists(FailureGroup.objects.filter(title="")))
+    )
+
+
+def _has_new_workers() -> Q:
+    instances = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
+    return Q(Exists(instances)) | Q(Exists(SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))))
+
+
+def _has_due_runs() -> Q:
+    return Q(Exists(RecoveryRun.objects.filter(dispatcher.IS_DUE)))
+
+
+def import_letters(connector: Connector) -> bool:
+    """Import from a connector for a few seconds. Return True if it has more."""
+    try:
+        return importer.run_import(connector, seconds=IMPORT_INTERVAL_SECONDS).has_more
+    except importer.ImportRunning:
+        # The other import may have been killed, so only its progress counts as a success.
+        if ConnectorState.objects.filter(name=connector.name, last_import_at__gt=Now() - importer.LEASE).exists():
+            return False
+        raise periodic.NothingDone from None
+
+
+def roll_up_counts() -> None:
+    """Assign new letters to groups, and roll up the group and subject counts."""
+    refingerprint.update_groups()
+
+
+def update_index() -> None:
+    """Mask new and stale letters, groups and subjects for a few seconds. The next tick continues a backlog."""
+    search.update_index(INDEX_SECONDS)
+
+
+def apply_subject_rules() -> bool:
+    """Apply the subject rules to unseen letters for a few seconds. Return True if more remain."""
+    deadline = time.monotonic() + SCAN_SECONDS
+    while scan.continue_scan(SCAN_STEP_SECONDS):
+        if time.monotonic() >= deadline or polling.find_due_sources():
+            return True
+    return False
+
+
+def apply_changes() -> bool:
+    """Apply changed policies and holds, and send what operators have asked to retry. Return True if work remains."""
+    has_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
+    return scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True).has_more or has_updates
+
+
+def recover_due_letters() -> bool:
+    """Recover the letters that are due under the current policies and holds. Return True if more are due."""
+    apply.process_updates(seconds=conf().drain_seconds / 2)
+    return scheduler.recover_due(seconds=conf().drain_seconds / 2).has_more
+
+
+def advance_runs() -> bool:
+    """Advance the active recovery runs for a few seconds. Return True if work remains."""
+    return dispatcher.dispatch_runs(seconds=conf().drain_seconds)
+
+
+def apply_retention() -> int:
+    """Delete expired letters for a few seconds, and return their number. The next call continues a backlog."""
+    return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
+
+
+def check_alerts() -> None:
+    """Check the alert rules, and store their notifications in the outbox. Raises AlertRulesFailed."""
+    _notified, failed = check_rules()
+    if failed:
+        raise AlertRulesFailed(f"{failed} alert rule(s) could not be checked. See the worker's log.")
+
+
+def cleanup() -> None:
+    """Delete old trend data, idempotency keys, successes, workers and counts, and age the state of new groups."""
+    rollup.cleanup()
+    IdempotencyKey.objects.expired().delete()
+    MessageSuccess.objects.expired().delete()
+    workers.delete_old_workers()
+    task_counts.delete_old_counts()
+    running.delete_old_deliveries()

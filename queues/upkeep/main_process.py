@@ -1,0 +1,61 @@
+"""The thread in a worker's main process, for the duties that a tick on another worker cannot take over.
+
+The thread finishes the worker's start-up, reads the crash journals on this host, and sends ticks if beat has stopped.
+On a worker that receives no ticks, the thread wakes the worker's own sources instead of watching beat.
+"""
+
+import time
+from collections.abc import Collection
+from functools import partial
+
+from queues import hooks, perspectives
+from queues.conf import conf
+from queues.drainer.crash_recovery import recover_crashed_drains
+from queues.upkeep import periodic, poller, polling
+from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
+from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
+
+BEAT_CHECK_SECONDS = 30
+"""The interval between checks of beat while its ticks arrive on time."""
+
+
+def start_watching(celery_queues: Collection[str]) -> None:
+    """Start the thread, unless the worker's Celery queues receive neither drains nor ticks."""
+    sources = poller.get_sources(celery_queues)
+    receives_ticks = schedule.get_tick().queue in celery_queues
+    if sources or receives_ticks:
+        periodic.start_thread(partial(_watch, sources, receives_ticks=receives_ticks))
+
+
+def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
+    is_starting = True
+    check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
+    while not shutdown.is_requested():
+        with poller.log_failure(), connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
+            if is_starting:
+                _prepare_worker(sources)
+                is_starting = False
+            recover_crashed_drains()  # The journals are on this host.
+            if not receives_ticks:  # The worker that does may be stopped, or may not exist.
+                polling.wake_due_sources(sources)
+            elif time.monotonic() >= check_beat_at and not _stand_in_for_beat():
+                check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
+        time.sleep(conf().poll_interval_seconds)
+
+
+def _prepare_worker(sources: Collection[str]) -> None:
+    """Do the part of a worker's start-up that needs the database. It is safe to repeat."""
+    if sources:
+        perspectives.subscribe()
+        hooks.subscribe()
+    for source in sources:  # The broker may have lost the wake-ups that were waiting for a worker.
+        polling.acknowledge(source)
+    if worker := heartbeat.CeleryWorker.current:
+        capacity.log_warnings(sources, child_processes=worker.child_processes)
+
+
+def _stand_in_for_beat() -> bool:
+    """Send a tick if beat's are late, and return whether they are."""
+    if is_late := periodic.is_tick_late():
+        wakeups.send(wakeups.Wakeup(task=schedule.TICK_TASK, role=schedule.get_tick().role, args=(True,)))
+    return is_late

@@ -1,0 +1,125 @@
+"""Poll from a Celery task. A poll wakes the sources that have due messages, and starts the due periodic work.
+
+Ticks normally cause the polls. But a tick waits in the broker while slow tasks occupy all of a worker's processes, so a
+process also polls while it drains and while it waits for periodic work.
+"""
+
+import threading
+import time
+from collections.abc import Collection, Iterator
+from concurrent.futures import Future, wait
+from contextlib import contextmanager
+
+from celery import Task
+from django.db import OperationalError
+
+from queues.conf import conf
+from queues.core.sources import SOURCES
+from queues.logs import get_logger
+from queues.upkeep import merging, periodic, polling
+from queues.workers import schedule, shutdown, wakeups
+from queues.workers.connections import connect_for_short_queries
+
+log = get_logger(__name__)
+
+
+def get_celery_queues(task: Task) -> set[str]:
+    """Return the Celery queues that the task's worker consumes. Outside a worker, return all of our queues."""
+    if _is_outside_worker(task):
+        return set(conf().get_celery_queues())
+    return set(task.app.amqp.queues.consume_from)
+
+
+def _is_outside_worker(task: Task) -> bool:
+    return bool(task.request.called_directly or task.request.is_eager)
+
+
+def get_sources(celery_queues: Collection[str]) -> list[str]:
+    """Return the sources whose wake-ups are sent to these Celery queues."""
+    return [source for source, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
+
+
+def poll_or_merge(task: Task) -> None:
+    """Poll and wait for the periodic work. If this worker process has only just polled, request a later poll."""
+    if not _is_outside_worker(task) and merging.should_merge_poll():
+        merging.poll_later()
+    else:
+        _poll_and_wait(task)
+
+
+def poll_if_due(task: Task) -> None:
+    """Poll and wait for the periodic work, unless this process has polled within the poll interval."""
+    if _is_poll_due():
+        _poll_and_wait(task)
+
+
+@contextmanager
+def poll_in_background(celery_queues: Collection[str], *, draining: Collection[str]) -> Iterator[Future[None]]:
+    """Poll every second on a thread, while the block drains the sources in `draining`.
+
+    Yields:
+        The future of the thread, which may still be finishing a poll after the block has ended.
+    """
+    has_ended = threading.Event()
+
+    def poll_while_busy() -> None:
+        while not has_ended.wait(1) and not shutdown.is_requested():
+            _poll(celery_queues, draining=draining)
+
+    thread = periodic.start_thread(poll_while_busy)
+    try:
+        yield thread
+    finally:
+        has_ended.set()
+
+
+def finish_background_polls(thread: Future[None], celery_queues: Collection[str]) -> None:
+    """Wait for the thread of `poll_in_background`, and for the periodic work that this process has started."""
+    wait([thread], timeout=conf().drain_seconds)
+    receives_ticks = schedule.get_tick().queue in celery_queues
+    if not receives_ticks and _is_poll_due():
+        _poll(celery_queues)  # There may be no worker that receives the ticks.
+    _wait_for_work(celery_queues)
+
+
+def _is_poll_due() -> bool:
+    return merging.since_poll.seconds >= conf().poll_interval_seconds
+
+
+def _poll_and_wait(task: Task) -> None:
+    celery_queues = get_celery_queues(task)
+    _poll(celery_queues)
+    _wait_for_work(celery_queues)
+
+
+def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:
+    with log_failure():
+        with connect_for_short_queries():
+            with log_failure():  # The periodic work must still run, so that an alert can report the stalled queues.
+                polling.wake_due_sources(set(SOURCES).difference(draining))
+            due_work = periodic.find_due(celery_queues, beside_handlers=bool(draining))
+        periodic.start_runs(due_work)
+    merging.since_poll.restart()
+
+
+@contextmanager
+def log_failure() -> Iterator[None]:
+    """Log an error instead of raising it. The next poll tries again."""
+    try:
+        yield
+    except Exception as error:
+        log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, OperationalError))
+
+
+def _wait_for_work(celery_queues: Collection[str]) -> None:
+    """Wait for the periodic work of this process, which may exit after its task, and keep polling meanwhile.
+
+    Work that has overrun its time continues in the background.
+    """
+    seconds = periodic.get_patience()
+    deadline = time.monotonic() + seconds
+    while (runs := periodic.get_unfinished(seconds)) and time.monotonic() < deadline:
+        if not wait(runs, timeout=1).not_done:
+            return
+        if _is_poll_due() and not shutdown.is_requested():
+            _poll(celery_queues)
