@@ -16,7 +16,7 @@ from queues.drainer.threads import get_threads
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
 from queues.store import counters, partitions
-from queues.upkeep import deduplication, main_process, merging, periodic, poller, polling, stranded
+from queues.upkeep import deduplication, main_process, merging, periodic, poller, polling, stranded, ticks
 from queues.upkeep.periodic import Work
 from queues.workers import heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
@@ -74,10 +74,10 @@ def tick(task: Task, is_from_worker: bool = False) -> None:
     """
     if is_from_worker:
         with connect_for_short_queries():
-            periodic.record_stand_in()
-    elif task.request.called_directly or merging.since_recorded_tick.seconds >= periodic.TICK_PRECISION.total_seconds():
+            ticks.record_stand_in()
+    elif task.request.called_directly or merging.since_recorded_tick.seconds >= ticks.TICK_PRECISION.total_seconds():
         with connect_for_short_queries():
-            periodic.record_tick()
+            ticks.record_tick()
         merging.since_recorded_tick.restart()
     poller.poll_or_merge(task)
 

@@ -22,7 +22,7 @@ from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.logs import get_logger
 from queues.store.controls import database_now
-from queues.upkeep import periodic
+from queues.upkeep import ticks
 
 log = get_logger(__name__)
 
@@ -102,7 +102,7 @@ def _mention_pause(rule: AlertRule, finding: Finding, paused: AllowedSources) ->
 def _check_beat(rule: AlertRule, now: datetime) -> list[Finding]:
     """Return the news that beat has stopped or runs again. It concerns the rules that cover a built-in queue."""
     alert, path = rule.alerts.filter(key=BEAT), reverse("deadletters:worker_list")
-    if (rule.source and not is_queue(rule.source)) or periodic.is_beat_stopped() == alert.exists():
+    if (rule.source and not is_queue(rule.source)) or ticks.is_beat_stopped() == alert.exists():
         return []
     if alert.delete()[0]:
         return [Finding(key=BEAT, action=RESOLVED, summary="Celery beat is running again", path=path, is_success=True)]

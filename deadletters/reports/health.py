@@ -20,7 +20,7 @@ from deadletters.models import Reception
 from deadletters.reports import progress
 from queues.conf import conf
 from queues.models import DueWork, ServiceInstance, SourcePause
-from queues.upkeep import periodic
+from queues.upkeep import periodic, ticks
 from queues.workers import schedule
 
 IMPORT_PREFIX = "import "
@@ -187,7 +187,7 @@ class Health:
             return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
             return OverdueCause.BUSY, queue
-        has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - periodic.TICK_PRECISION
+        has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - ticks.TICK_PRECISION
         return OverdueCause.NOT_STARTED if has_ticks else OverdueCause.NO_BEAT, queue
 
     @cached_property
@@ -198,7 +198,7 @@ class Health:
 
     @cached_property
     def _last_tick(self) -> datetime | None:
-        return periodic.get_last_tick()
+        return ticks.get_last_tick()
 
     @cached_property
     def _is_tick_disabled(self) -> bool:

@@ -11,7 +11,7 @@ from deadletters.triage.queues.queries.depth import get_depth
 from queues.core.sources import SHORT_NAMES
 from queues.models import ServiceInstance
 from queues.store.controls import database_now
-from queues.upkeep import periodic, polling
+from queues.upkeep import periodic, polling, ticks
 
 PATIENCE = timedelta(minutes=1)
 
@@ -43,7 +43,7 @@ def check_queues() -> None:
 
 def check_beat() -> None:
     """Raise NoProgress if beat has stopped. Workers then do the periodic work, so nothing else is overdue."""
-    if periodic.is_beat_stopped():
+    if ticks.is_beat_stopped():
         raise NoProgress("Celery beat has stopped. Workers do the periodic work until you start it again.")
 
 

@@ -7,6 +7,8 @@ from django.db.models.functions import Now
 class DueWork(models.Model):
     """The state of one piece of periodic work. See `queues.upkeep.periodic`.
 
+    The row named "tick" is an exception, which `queues.upkeep.ticks` explains.
+
     Attributes:
         due_at: When the work runs next, or None if that follows from `started_at`, as for a beat entry.
         started_at: The start of the latest run. It also identifies the run that holds the lease.

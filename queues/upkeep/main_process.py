@@ -11,7 +11,7 @@ from functools import partial
 from queues import hooks, perspectives
 from queues.conf import conf
 from queues.drainer.crash_recovery import recover_crashed_drains
-from queues.upkeep import periodic, poller, polling
+from queues.upkeep import poller, polling, runner, ticks
 from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 
@@ -24,7 +24,7 @@ def start_watching(celery_queues: Collection[str]) -> None:
     sources = poller.get_sources(celery_queues)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if sources or receives_ticks:
-        periodic.start_thread(partial(_watch, sources, receives_ticks=receives_ticks))
+        runner.start_thread(partial(_watch, sources, receives_ticks=receives_ticks))
 
 
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
@@ -56,6 +56,6 @@ def _prepare_worker(sources: Collection[str]) -> None:
 
 def _stand_in_for_beat() -> bool:
     """Send a tick if beat's are late, and return whether they are."""
-    if is_late := periodic.is_tick_late():
+    if is_late := ticks.is_tick_late():
         wakeups.send(wakeups.Wakeup(task=schedule.TICK_TASK, role=schedule.get_tick().role, args=(True,)))
     return is_late

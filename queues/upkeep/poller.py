@@ -16,7 +16,7 @@ from django.db import OperationalError
 from queues.conf import conf
 from queues.core.sources import SOURCES
 from queues.logs import get_logger
-from queues.upkeep import merging, periodic, polling
+from queues.upkeep import merging, periodic, polling, runner
 from queues.workers import schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
 
@@ -66,7 +66,7 @@ def poll_in_background(celery_queues: Collection[str], *, draining: Collection[s
         while not has_ended.wait(1) and not shutdown.is_requested():
             _poll(celery_queues, draining=draining)
 
-    thread = periodic.start_thread(poll_while_busy)
+    thread = runner.start_thread(poll_while_busy)
     try:
         yield thread
     finally:
@@ -98,7 +98,7 @@ def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> 
             with log_failure():  # The periodic work must still run, so that an alert can report the stalled queues.
                 polling.wake_due_sources(set(SOURCES).difference(draining))
             due_work = periodic.find_due(celery_queues, beside_handlers=bool(draining))
-        periodic.start_runs(due_work)
+        runner.start_runs(due_work)
     merging.since_poll.restart()
 
 
@@ -116,9 +116,9 @@ def _wait_for_work(celery_queues: Collection[str]) -> None:
 
     Work that has overrun its time continues in the background.
     """
-    seconds = periodic.get_patience()
+    seconds = runner.get_patience()
     deadline = time.monotonic() + seconds
-    while (runs := periodic.get_unfinished(seconds)) and time.monotonic() < deadline:
+    while (runs := runner.get_unfinished(seconds)) and time.monotonic() < deadline:
         if not wait(runs, timeout=1).not_done:
             return
         if _is_poll_due() and not shutdown.is_requested():

@@ -32,7 +32,7 @@ from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
 from queues.models import DueWork
 from queues.tasks import tick
-from queues.upkeep import periodic
+from queues.upkeep import runner
 from queues.workers.schedule import add_to_beat, create_database_entries
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
@@ -191,7 +191,7 @@ def is_recovered_after(**age):
     DueWork.objects.update(due_at=None, started_at=timezone.now() - timedelta(**age))
     app.tasks["deadletters.recover_due"]()
     tick()
-    periodic.run_due(["recovery"], beside_handlers=True)
+    runner.run_due(["recovery"], beside_handlers=True)
     return RecoveryItem.objects.count() > items
 
 
@@ -240,7 +240,7 @@ def test_disabled_schedule_stops_recovery_on_every_path(edit):
     edit_schedule(**edit)
 
     assert not is_recovered_after(days=1)
-    periodic.run_due(everything=True)
+    runner.run_due(everything=True)
     assert not RecoveryRun.objects.exists()
 
 

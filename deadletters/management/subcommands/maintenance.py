@@ -11,7 +11,7 @@ from deadletters.management.subcommands.options import add_comment_option
 from deadletters.recovery import restores
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.letters import search
-from queues.upkeep import periodic
+from queues.upkeep import runner
 from queues.workers.connections import MAX_RUN_SECONDS
 
 
@@ -84,15 +84,18 @@ def handle_run_scheduled(context: Context) -> int:
     """Run each piece of periodic work that is neither disabled nor running elsewhere, and print its result."""
     for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
         log.authorize(context.user, permission)
-    periodic.wait_for_takeover()
-    runs = periodic.run_due(everything=True, patience=periodic.get_patience())
+    runner.wait_for_takeover()
+    runs = runner.run_due(everything=True, patience=runner.get_patience())
     wait(runs.values(), timeout=MAX_RUN_SECONDS)
     exit_code = SUCCESS
     for name, run in runs.items():
-        error = run.result() if run.done() else f"Not finished after {MAX_RUN_SECONDS} seconds."
-        if error is not None:
-            result = {"task": name, "success": not error, "error": error or None}
-            context.write_result(result, f"{name}  {error or 'done'}")
-        if error:
+        if run.done():
+            result = run.result()
+        else:
+            result = runner.RunResult(runner.Outcome.FAILED, error=f"Not finished after {MAX_RUN_SECONDS} seconds.")
+        if result.outcome is runner.Outcome.SUCCEEDED:
+            context.write_result({"task": name, "success": True, "error": None}, f"{name}  done")
+        elif result.outcome is runner.Outcome.FAILED:
+            context.write_result({"task": name, "success": False, "error": result.error}, f"{name}  {result.error}")
             exit_code = FAILURE
     return exit_code

@@ -21,7 +21,7 @@ from queues.drainer import monitoring
 from queues.logs import get_logger
 from queues.management import reloading
 from queues.management.subcommands.drain import drain_until_stopped
-from queues.upkeep import periodic
+from queues.upkeep import periodic, runner, ticks
 from queues.workers import heartbeat, wakeups
 from queues.workers.connections import connect_for_short_queries
 
@@ -62,7 +62,7 @@ class Command(BaseCommand):
         self.write_line("Draining all queues and running the periodic work. Quit with Ctrl-C.")
         with suppress(Error):  # Without a heartbeat, the periodic work could report that no worker drains the queues.
             heartbeat.beat(SOURCES)
-        ticker = periodic.start_thread(partial(_tick_until_stopped, stop))
+        ticker = runner.start_thread(partial(_tick_until_stopped, stop))
         try:
             drain_until_stopped(SOURCES, stop, poll_seconds=min(POLL_SECONDS, conf().poll_interval_seconds))
         except Exception:
@@ -71,9 +71,9 @@ class Command(BaseCommand):
         finally:
             # Interrupted work would have to wait for its lease to expire.
             stop.set()
-            patience = periodic.get_patience()
+            patience = runner.get_patience()
             wait([ticker], timeout=patience)
-            wait(periodic.get_unfinished(patience), timeout=patience)
+            wait(runner.get_unfinished(patience), timeout=patience)
 
     def write_line(self, text: str) -> None:
         self.stdout.write(text)
@@ -95,9 +95,9 @@ def _tick_until_stopped(stop: threading.Event) -> None:
     while not stop.is_set():
         try:
             with connect_for_short_queries():
-                periodic.record_tick()
+                ticks.record_tick()
                 due_work = periodic.find_due()
-            periodic.start_runs(due_work)
+            runner.start_runs(due_work)
         except Exception as error:
             log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, Error))
             stop.wait(conf().poll_interval_seconds)

@@ -20,7 +20,7 @@ from queues.drainer import drain_inline
 from queues.models import InboxMessage, Stream
 from queues.perspectives import subscribe
 from queues.transports.inbox import InboxTransport
-from queues.upkeep import periodic
+from queues.upkeep import ticks
 from tests.support.admin_rows import admin_url
 from tests.support.clock import advance
 from tests.support.draining import drain
@@ -491,12 +491,12 @@ def test_rule_that_gets_another_channel_calls_there_for_its_stalls(timeline, ord
 
 
 def test_stopped_beat_is_reported_until_it_ticks_again(timeline):
-    periodic.record_tick()
+    ticks.record_tick()
     for _ in range(5):
         timeline.wait(1)
-        periodic.record_stand_in()
+        ticks.record_stand_in()
         timeline.check()
-    periodic.record_tick()
+    ticks.record_tick()
     timeline.check()
 
     assert timeline.get_pages() == [(3, "trigger"), (5, "resolve")]
@@ -504,11 +504,11 @@ def test_stopped_beat_is_reported_until_it_ticks_again(timeline):
 
 
 def test_ticks_that_wait_for_a_busy_worker_are_not_blamed_on_beat(timeline):
-    periodic.record_tick()
+    ticks.record_tick()
     timeline.wait(30)
     timeline.check()
-    periodic.record_tick()  # The worker's own ticks are behind those of beat.
-    periodic.record_stand_in()
+    ticks.record_tick()  # The worker's own ticks are behind those of beat.
+    ticks.record_stand_in()
     timeline.wait(1)
     timeline.check()
 

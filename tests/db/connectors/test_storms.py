@@ -20,7 +20,7 @@ from deadletters.triage.letters import descriptions, search
 from deadletters.triage.letters.queries import listing
 from queues.db import fetch_value
 from queues.masking import text as masking
-from queues.upkeep import periodic
+from queues.upkeep import runner
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.notifications import check_alerts
 from tests.support.waiting import create_policy
@@ -133,10 +133,10 @@ def test_import_with_a_backlog_gives_way_to_other_work_after_its_time(memory, mo
     monkeypatch.setattr(periodic_work, "IMPORT_INTERVAL_SECONDS", 0)
     memory.failed += [build_failure(number) for number in range(3)]
 
-    runs = periodic.run_due(everything=True)
+    runs = runner.run_due(everything=True)
 
     assert len(memory.failed) == 2
-    assert runs["check alerts"].result() == ""
+    assert runs["check alerts"].result().outcome is runner.Outcome.SUCCEEDED
     assert list_searchable_sources() == {"memory"}
 
 

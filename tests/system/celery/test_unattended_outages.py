@@ -9,7 +9,7 @@ from deadletters import bootstrap
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.models import DeadLetter, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
-from queues.upkeep import periodic
+from queues.upkeep import runner
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 from tests.support.notifications import get_gist, receive_mail, receive_webhooks
@@ -28,8 +28,8 @@ def run_periodic_work():
     """Do the work of the dashboard's worker once. Return True if no recovery was in flight before or afterwards."""
     recovering = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING)
     was_idle = not recovering.exists()
-    for run in periodic.run_due(everything=True, patience=TIMEOUT).values():
-        assert not run.result(TIMEOUT)
+    for run in runner.run_due(everything=True, patience=TIMEOUT).values():
+        assert not run.result(TIMEOUT).error
     drain(OUTBOX)
     return was_idle and not recovering.exists()
 

@@ -18,7 +18,7 @@ from deadletters.triage.groups import refingerprint
 from queues import handles
 from queues.drainer import drain_inline
 from queues.models import DueWork, ServiceInstance
-from queues.upkeep import periodic
+from queues.upkeep import periodic, runner, ticks
 from queues.workers import schedule
 from tests.support.access_table import ACCESS_RULES
 from tests.support.budgets import AMPLE_SECONDS
@@ -116,7 +116,7 @@ def watch(page):
     """Return the causes and the activities that are reported once the checks for progress have failed for a while."""
     pass_time(LATE, *(work.name for work in progress.WORK))
     with transaction.atomic():  # The work then runs on this thread.
-        periodic.run_due(celery_queues=[])
+        runner.run_due(celery_queues=[])
     return get_causes(page), get_overdue_metrics(page)
 
 
@@ -191,7 +191,7 @@ def test_activities_name_existing_work():
 )
 def test_cause_follows_from_the_workers(page, workers, cause):
     run_scheduled()
-    periodic.record_tick()
+    ticks.record_tick()
     DueWork.objects.filter(name="group letters").update(error="An error from before the workers stopped")
     pass_time(LATE)
     for metadata in workers:
@@ -226,11 +226,11 @@ def test_work_that_keeps_failing_is_reported_with_its_masked_error(page, monkeyp
 
     run_scheduled()
     monkeypatch.setattr(refingerprint, "refingerprint", fail)
-    periodic.run_due(everything=True)
+    runner.run_due(everything=True)
     assert not get_causes(page)
 
     pass_time(LATE)
-    periodic.run_due()
+    runner.run_due()
 
     assert get_causes(page) == ["failing"]
     text = get_text(page.get("/runs/"), "#overdue")
@@ -240,7 +240,7 @@ def test_work_that_keeps_failing_is_reported_with_its_masked_error(page, monkeyp
 @pytest.mark.slow
 def test_connector_that_no_worker_knows_is_reported(page, settings):
     run_scheduled()
-    periodic.record_tick()
+    ticks.record_tick()
     create_worker(metadata=WORKER)
     connector = configure_memory_connector(settings)
 

@@ -1,0 +1,256 @@
+"""Run periodic work on threads, in one process at a time.
+
+Work runs under a lease, which is stored in its `DueWork` row and is not a session lock, so that it works behind
+PgBouncer. A thread renews the lease during the run. If the process crashes, the lease expires and another takes over.
+"""
+
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Iterator, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import Enum, auto
+from functools import partial
+
+from django.db import Error, connection, connections
+from django.db.models import Case, F, QuerySet, Value, When
+from django.db.models.functions import Greatest, Now
+
+from queues.conf import conf
+from queues.db import use_unpooled_connection
+from queues.logs import get_logger
+from queues.masking.text import mask_and_truncate
+from queues.models import DueWork
+from queues.upkeep.periodic import NothingDone, WorkState, find_due
+from queues.workers import schedule, wakeups
+from queues.workers.connections import (
+    MAX_RUN_SECONDS,
+    NoFreeConnection,
+    connect_for_periodic_work,
+    connect_for_short_queries,
+)
+
+log = get_logger(__name__)
+
+LEASE = timedelta(seconds=15)
+UNRENEWED_LEASE = timedelta(minutes=3)
+"""The lease of all work in a process while urgent work occupies the connection on which leases are renewed."""
+MAX_ERROR_LENGTH = 1_000
+
+
+class Outcome(Enum):
+    """How an attempt to run a piece of periodic work has ended."""
+
+    SUCCEEDED = auto()
+    """The function returned, or did not have to be called because of `Work.only_if_needed`."""
+    FAILED = auto()
+    """The function raised an exception, or the work's row could not be updated."""
+    NOTHING_DONE = auto()
+    """The function raised `NothingDone`."""
+    ALREADY_STARTED = auto()
+    """Another thread or process started the work first."""
+    NO_CONNECTION = auto()
+    """This process had no free database connection, so the work stays due."""
+
+
+@dataclass(frozen=True)
+class RunResult:
+    """The result of a run. `error` is the masked error if the outcome is FAILED, and otherwise None."""
+
+    outcome: Outcome
+    error: str | None = None
+
+
+Runs = dict[str, Future[RunResult]]
+"""The future result of each run, by the name of the work."""
+
+
+def run_due(
+    celery_queues: Collection[str] | None = None,
+    *,
+    beside_handlers: bool = False,
+    everything: bool = False,
+    patience: float = 1,
+) -> Runs:
+    """Find the work that is due, and start it. See `find_due` and `start_runs` for the arguments."""
+    states = find_due(celery_queues, beside_handlers=beside_handlers, everything=everything)
+    return start_runs(states, ignore_connection_limit=everything, patience=patience)
+
+
+def start_runs(states: Sequence[WorkState], *, ignore_connection_limit: bool = False, patience: float = 1) -> Runs:
+    """Run work in order, on another thread. Inside a transaction, it runs on this thread.
+
+    Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread. If
+    the process has no connection for that thread, the rest stays due, for the next poll or for another process.
+
+    Args:
+        ignore_connection_limit: Leave no work for later. This is for a command, which has no next poll.
+    """
+    runs: Runs = {state.work.name: Future() for state in states}
+    waiting = deque(states)
+    if connection.in_atomic_block:
+        _run_each(waiting, runs)
+        return runs
+    run_waiting = _run_each if ignore_connection_limit else _run_within_connection_limit
+    has_thread = False
+    for run in runs.values():
+        if not has_thread:
+            start_thread(partial(run_waiting, waiting, runs))
+        has_thread = bool(wait([run], timeout=patience).done)
+    return runs
+
+
+def wait_for_takeover() -> None:
+    """Wait until the leases that expire within LEASE have ended, expired or been renewed."""
+    leased = DueWork.objects.filter(lease_expiry__gt=Now(), lease_expiry__lte=Now() + LEASE)
+    expiries = list(leased.values_list("lease_expiry", flat=True))
+    while leased.filter(lease_expiry__in=expiries).exists():
+        time.sleep(0.1)
+
+
+def get_patience() -> float:
+    """Return the seconds after which work has overrun its time, so that its caller should stop waiting."""
+    return conf().drain_seconds + 5
+
+
+def start_thread(function: Callable[[], object]) -> Future[None]:
+    """Call a function on a thread that neither uses the handlers' pool nor delays an exit.
+
+    In a worker, the function must connect through `queues.workers.connections`, which enforces MAX_CONNECTIONS.
+    """
+    future: Future[None] = Future()
+
+    def run() -> None:
+        try:
+            use_unpooled_connection()
+            function()
+        except Exception:
+            log.exception("periodic_work_failed")
+        finally:
+            future.set_result(None)
+            connections.close_all()
+
+    threading.Thread(target=run, name="queues-periodic", daemon=True).start()
+    return future
+
+
+_running: dict[str, tuple[Future[RunResult], float]] = {}
+"""The runs of this process, with the `time.monotonic()` of their start."""
+os.register_at_fork(after_in_child=_running.clear)
+
+
+def get_unfinished(max_age_seconds: float) -> list[Future[RunResult]]:
+    """Return the runs of this process that have started within `max_age_seconds` and have not ended."""
+    return [run for run, start in list(_running.values()) if time.monotonic() - start < max_age_seconds]
+
+
+def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
+    """Run the waiting work. If slow work occupies the connections for that, run only the urgent work."""
+    with suppress(NoFreeConnection), connect_for_periodic_work():
+        _run_each(waiting, runs)
+
+    urgent: deque[WorkState] = deque()
+    for state in _take_each(waiting):
+        if state.work.is_urgent:
+            urgent.append(state)
+        else:
+            runs[state.work.name].set_result(RunResult(Outcome.NO_CONNECTION))
+    try:
+        if urgent:
+            with suppress(NoFreeConnection), connect_for_short_queries():
+                _run_without_renewals(urgent, runs)
+    finally:
+        for state in urgent:  # Only work that has not started remains.
+            runs[state.work.name].set_result(RunResult(Outcome.NO_CONNECTION))
+
+
+def _run_without_renewals(waiting: deque[WorkState], runs: Runs) -> None:
+    """Run work on the connection that renews leases. Long leases keep other processes from taking over meanwhile."""
+    slow_work = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
+    slow_work.update(lease_expiry=Now() + UNRENEWED_LEASE)
+    _run_each(waiting, runs, lease=UNRENEWED_LEASE)
+    slow_work.update(lease_expiry=Now() + LEASE)
+
+
+def _take_each(waiting: deque[WorkState]) -> Iterator[WorkState]:
+    """Remove and yield the waiting work. Other threads may be taking from the same deque."""
+    with suppress(IndexError):
+        while True:
+            yield waiting.popleft()
+
+
+def _run_each(waiting: deque[WorkState], runs: Runs, *, lease: timedelta | None = None) -> None:
+    for state in _take_each(waiting):
+        name = state.work.name
+        result = RunResult(Outcome.ALREADY_STARTED)
+        entry = (runs[name], time.monotonic())
+        if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
+            try:
+                result = _run(state, lease or LEASE)
+            except Exception as error:
+                result = _report_failure(name, error)
+            finally:
+                del _running[name]
+        runs[name].set_result(result)
+
+
+def _run(state: WorkState, lease: timedelta) -> RunResult:
+    """Take the lease, run the work and record the result."""
+    work, started_at = state.work, state.now
+    rows = DueWork.objects.filter(name=work.name)
+    unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
+    next_at = None if work.entry else started_at + timedelta(seconds=work.seconds)
+    success = {"lease_expiry": None, "interruptions": 0, "error": "", "succeeded_at": Now()}
+    if work.only_if_needed and not state.is_needed:
+        if unchanged.update(started_at=started_at, due_at=next_at, **success):
+            return RunResult(Outcome.SUCCEEDED)
+        return RunResult(Outcome.ALREADY_STARTED)
+    # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
+    if not unchanged.update(
+        started_at=started_at, due_at=started_at, lease_expiry=Now() + lease, interruptions=state.interruptions
+    ):
+        return RunResult(Outcome.ALREADY_STARTED)
+    leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
+    has_ended = threading.Event()
+    start_thread(partial(_renew_lease, leased, has_ended))
+    result = RunResult(Outcome.SUCCEEDED)
+    has_more = False
+    try:
+        has_more = work.function() is True
+    except NothingDone:
+        leased.update(due_at=next_at, lease_expiry=None)
+        return RunResult(Outcome.NOTHING_DONE)
+    except BaseException as exception:  # A connector may raise SystemExit.
+        result = _report_failure(work.name, exception)
+    finally:
+        has_ended.set()
+
+    requested_or_next = Case(When(due_at__gt=started_at, then="due_at"), default=Value(next_at))
+    columns: dict[str, object] = {**success}
+    if result.outcome is Outcome.FAILED:
+        columns = {**success, "error": result.error, "succeeded_at": F("succeeded_at")}
+    leased.update(due_at=Now() if has_more else requested_or_next, **columns)
+    if has_more:
+        wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=work.role or schedule.get_tick().role))
+    return result
+
+
+def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
+    """Keep renewing the lease of a run until it ends or counts as hanging."""
+    deadline = time.monotonic() + MAX_RUN_SECONDS
+    while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
+        with suppress(Error), connect_for_short_queries():
+            leased.update(lease_expiry=Greatest("lease_expiry", Now() + LEASE))
+
+
+def _report_failure(name: str, error: BaseException) -> RunResult:
+    """Log the error of a run, and return a result with its masked text."""
+    log.error("periodic_work_failed", work=name, exc_info=error)
+    if not connection.in_atomic_block:
+        connection.close()  # It may be broken.
+    text = mask_and_truncate(f"{type(error).__name__}: {error}", MAX_ERROR_LENGTH).replace("\x00", "")
+    return RunResult(Outcome.FAILED, error=text)

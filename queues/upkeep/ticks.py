@@ -1,0 +1,88 @@
+"""Record the ticks that reach workers, to notice when Celery beat has stopped.
+
+A late tick proves nothing, because it may be waiting for a busy worker. So a worker then stands in for beat: it sends a
+tick of its own to the same queue. If that tick arrives and none from beat follows, beat has stopped.
+
+The state is stored in the `DueWork` row named TICK, which is not periodic work. Only this module knows what the
+columns of that row mean, and `_get_beat_state` decodes them.
+"""
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from django.db.models.functions import Now
+
+from queues.conf import conf
+from queues.models import DueWork
+
+TICK = "tick"
+TICK_PRECISION = timedelta(seconds=15)
+"""A process records at most one tick in this time."""
+BEAT_PATIENCE = timedelta(minutes=2)
+"""After this time without a tick, workers stand in for beat."""
+STAND_IN_GRACE = timedelta(minutes=1)
+"""Beat counts as stopped once workers have stood in for this long. After an outage, beat may reconnect after them."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class BeatState:
+    """What the workers know about beat at the database time `now`.
+
+    Attributes:
+        last_tick_at: When a worker last received a tick from beat. The column is `succeeded_at`.
+        standing_in_since: When a worker's own tick first arrived, or None if a tick from beat has arrived since. The
+            column is `due_at`.
+    """
+
+    now: datetime
+    last_tick_at: datetime | None
+    standing_in_since: datetime | None
+
+    @property
+    def is_late(self) -> bool:
+        patience = max(BEAT_PATIENCE, timedelta(seconds=3 * conf().poll_interval_seconds))
+        return self.last_tick_at is not None and self.last_tick_at < self.now - patience
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.standing_in_since is not None and self.standing_in_since <= self.now - STAND_IN_GRACE
+
+
+def _get_beat_state() -> BeatState | None:
+    """Decode the tick's row. Return None if no tick from beat has ever arrived."""
+    row = DueWork.objects.filter(name=TICK).annotate(now=Now()).first()
+    if row is None:
+        return None
+    return BeatState(now=row.now, last_tick_at=row.succeeded_at, standing_in_since=row.due_at)
+
+
+def record_tick() -> None:
+    """Record that a tick from beat has reached a worker, so that workers no longer stand in for beat."""
+    if not DueWork.objects.filter(name=TICK).update(succeeded_at=Now(), due_at=None):
+        DueWork.objects.bulk_create([DueWork(name=TICK, succeeded_at=Now())], ignore_conflicts=True)
+
+
+def record_stand_in() -> None:
+    """Record that a worker's own tick has arrived. It waited in the same queue, so no tick from beat was before it."""
+    beat = _get_beat_state()
+    if beat is not None and beat.is_late and beat.standing_in_since is None:
+        # Compare-and-swap: another process may have recorded a tick or a stand-in since the row was read.
+        DueWork.objects.filter(name=TICK, succeeded_at=beat.last_tick_at, due_at=None).update(due_at=Now())
+
+
+def is_tick_late() -> bool:
+    """Return True if beat has sent ticks, but none has arrived lately. They may only be waiting for a busy worker."""
+    beat = _get_beat_state()
+    return beat is not None and beat.is_late
+
+
+def is_beat_stopped() -> bool:
+    """Return True if workers have stood in for beat, and no tick has arrived since."""
+    beat = _get_beat_state()
+    return beat is not None and beat.is_stopped
+
+
+def get_last_tick() -> datetime | None:
+    """Return when a worker last received a tick from beat, to within TICK_PRECISION."""
+    beat = _get_beat_state()
+    return beat.last_tick_at if beat else None
