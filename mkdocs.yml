@@ -19,7 +19,7 @@ theme:
 
 markdown_extensions:
   - pymdownx.highlight
-  - pymdownx.superfences
+  - pymdownx.superfences: {custom_fences: [{name: mermaid, class: mermaid}]}
   - toc: {permalink: true}
 
 nav:

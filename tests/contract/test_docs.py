@@ -155,6 +155,16 @@ def read_diagram(heading: str) -> str:
     return (ROOT / "docs" / "architecture.md").read_text().partition(f"\n## {heading}\n")[2].split("```")[1]
 
 
+def test_architecture_names_existing_functions_and_tests() -> None:
+    page = (ROOT / "docs" / "architecture.md").read_text()
+    rows = re.findall(r"\| `(\w+)` \| `(\S+\.py)` \| `(tests/\S+\.py)` \|", page)
+
+    assert rows
+    for name, path, test in rows:
+        assert re.search(rf"(def|class) {name}\(", (ROOT / path).read_text()), f"{path} has no {name}"
+        assert (ROOT / test).exists()
+
+
 def test_architecture_shows_every_package() -> None:
     packages = {path.parent.name for app in ("deadletters", "queues") for path in ROOT.glob(f"{app}/*/__init__.py")}
 
