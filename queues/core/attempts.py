@@ -18,7 +18,7 @@ MAX_REFUNDS = 3
 """Once a message has this many refunded attempts, it is suspected of causing its next interruption."""
 
 
-class Counters(NamedTuple):
+class AttemptCounters(NamedTuple):
     """The attempts of a message, as stored in its row.
 
     Attributes:
@@ -52,7 +52,7 @@ class Counters(NamedTuple):
 
 
 class Event(Enum):
-    """What has happened to a claimed message."""
+    """The way in which the delivery of a claimed message has ended."""
 
     SUCCEEDED = auto()
     FAILED = auto()
@@ -78,7 +78,7 @@ class Event(Enum):
 
 
 class Step(Enum):
-    """What happens to a message next."""
+    """The next step for a message, after its delivery has ended."""
 
     DELETE = auto()
     RETRY = auto()
@@ -90,17 +90,17 @@ class Step(Enum):
 class Verdict(NamedTuple):
     """A message's new counters and its next step. `cause` is set exactly if the step is DEAD_LETTER."""
 
-    counters: Counters
+    counters: AttemptCounters
     step: Step
     cause: Cause | None = None
 
 
-def account(before: Counters, event: Event, limits: RetryLimits, *, may_repeat: bool = True) -> Verdict:
+def account(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_repeat: bool = True) -> Verdict:
     """Return the new counters and the next step of a message.
 
     Args:
         before: The counters at the time of the claim.
-        event: What has happened since the claim.
+        event: The way in which the delivery has ended.
         limits: The caps that apply to the message.
         may_repeat: False if an attempt whose outcome is unknown must not be made again.
     """
@@ -115,7 +115,7 @@ def account(before: Counters, event: Event, limits: RetryLimits, *, may_repeat: 
     return _account_finished_attempt(before, event, limits)
 
 
-def _account_finished_attempt(before: Counters, event: Event, limits: RetryLimits) -> Verdict:
+def _account_finished_attempt(before: AttemptCounters, event: Event, limits: RetryLimits) -> Verdict:
     after = _add_attempt(_clear_suspicion(before))
     if event is Event.SUCCEEDED:
         return Verdict(after, Step.DELETE)
@@ -132,7 +132,7 @@ def _account_finished_attempt(before: Counters, event: Event, limits: RetryLimit
     return _retry(after)
 
 
-def _account_interruption(before: Counters, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
+def _account_interruption(before: AttemptCounters, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
     """Refund the first interruptions. A message can cause an outage too, so later ones count if it ran in isolation."""
     cleared = _clear_suspicion(before)
     counted = _add_attempt(cleared)._replace(has_crashed=True)
@@ -147,7 +147,7 @@ def _account_interruption(before: Counters, limits: RetryLimits, *, may_repeat: 
     return _retry(counted)
 
 
-def _account_crash(before: Counters, event: Event, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
+def _account_crash(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
     if event is Event.CRASHED_AMONG_OTHERS and may_repeat:
         return _retry(_add_attempt(_clear_suspicion(before))._replace(is_suspect=True))
     if event is Event.CRASH_FOUND:
@@ -159,17 +159,17 @@ def _account_crash(before: Counters, event: Event, limits: RetryLimits, *, may_r
     return _retry(after)
 
 
-def _add_attempt(counters: Counters) -> Counters:
-    return Counters(
+def _add_attempt(counters: AttemptCounters) -> AttemptCounters:
+    return AttemptCounters(
         counters.attempts + 1, counters.delays, counters.releases, counters.is_suspect, counters.has_crashed
     )
 
 
-def _clear_suspicion(counters: Counters) -> Counters:
+def _clear_suspicion(counters: AttemptCounters) -> AttemptCounters:
     """Refund the provisional attempt of a suspect, and end the message's isolation."""
     refund = 1 if counters.is_suspect else 0
-    return Counters(counters.attempts, counters.delays, counters.releases + refund)
+    return AttemptCounters(counters.attempts, counters.delays, counters.releases + refund)
 
 
-def _retry(counters: Counters) -> Verdict:
+def _retry(counters: AttemptCounters) -> Verdict:
     return Verdict(counters, Step.RUN_IN_ISOLATION if counters.needs_isolation else Step.RETRY)

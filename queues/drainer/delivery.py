@@ -12,7 +12,7 @@ from datetime import timedelta
 
 from deadletters.common.failures.failure import Failure, attribution
 from queues.conf import conf, dead_letter_store
-from queues.core.attempts import Counters, Event, Step, Verdict, account
+from queues.core.attempts import AttemptCounters, Event, Step, Verdict, account
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import AttemptInterrupted, ExchangeRefused, NotReady, PublishUnconfirmed, TimeLimitExceeded
@@ -261,7 +261,7 @@ class Result:
 
     delivery: Delivery
     kind: OutcomeKind
-    counters: Counters
+    counters: AttemptCounters
     duration_ms: int | None = None
     cause: Cause | None = None
     reason: FailureReason = FailureReason.UNKNOWN

@@ -16,7 +16,7 @@ from uuid import UUID
 from psycopg.sql import quote
 
 from queues.conf import conf
-from queues.core.attempts import Counters
+from queues.core.attempts import AttemptCounters
 from queues.core.dead_letters import MessageIdentity
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import FailureReason
@@ -62,10 +62,10 @@ class ClaimedMessage(NamedTuple):
     was_started: bool
 
     @property
-    def counters(self) -> Counters:
-        """The stored attempts. In a queued row, the reason LEASE_EXPIRED stands for `Counters.has_crashed`."""
+    def counters(self) -> AttemptCounters:
+        """The stored attempts. In a queued row, the reason LEASE_EXPIRED stands for `AttemptCounters.has_crashed`."""
         has_crashed = self.failure_reason == FailureReason.LEASE_EXPIRED
-        return Counters(self.attempts, self.delays, self.releases, self.suspect, has_crashed)
+        return AttemptCounters(self.attempts, self.delays, self.releases, self.suspect, has_crashed)
 
 
 def admit_streams(queue: Queue) -> bool:

@@ -20,7 +20,7 @@ from deadletters.contents.subjects.queries import names_subject
 from deadletters.triage.letters.queries.listing import match_perspective
 from deadletters.triage.queues.queries import body_search, pauses, perspectives
 from queues.conf import conf
-from queues.core.attempts import Counters
+from queues.core.attempts import AttemptCounters
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.registry import Handler, registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
@@ -362,7 +362,7 @@ def _find_unreachable(source: str, lanes: set[Any]) -> set[str]:
 
 def _get_attempt_number(row: Any) -> int:
     """Return the number of the attempt that is running, or else of the next one."""
-    attempt = Counters(row.attempts, row.delays, row.releases, row.suspect).used
+    attempt = AttemptCounters(row.attempts, row.delays, row.releases, row.suspect).used
     if not (row.state == "in_flight" and row.started_at):  # Only a recorded start is already included in `attempts`.
         attempt += 1
     return max(attempt, 1)

@@ -7,46 +7,46 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from queues.core.attempts import Counters, Event, Step, Verdict, account
+from queues.core.attempts import AttemptCounters, Event, Step, Verdict, account
 from queues.core.outcomes import Cause, RetryLimits
 
 LIMITS = RetryLimits(max_attempts=3, max_delays=2)
-NEW = Counters()
+NEW = AttemptCounters()
 
 
-def suspect(*numbers: int) -> Counters:
-    return Counters(*numbers)._replace(is_suspect=True)
+def suspect(*numbers: int) -> AttemptCounters:
+    return AttemptCounters(*numbers)._replace(is_suspect=True)
 
 
-def crashed(*numbers: int) -> Counters:
-    return Counters(*numbers)._replace(has_crashed=True)
+def crashed(*numbers: int) -> AttemptCounters:
+    return AttemptCounters(*numbers)._replace(has_crashed=True)
 
 
 # The numbers are the attempts, the delays and the releases. A cause in place of a step means a dead letter.
 RULES = [
     # A failure uses an attempt, and the third is the last. Delays and refunded attempts do not count.
-    (NEW, Event.SUCCEEDED, Counters(1, 0, 0), Step.DELETE),
-    (NEW, Event.FAILED, Counters(1, 0, 0), Step.RETRY),
-    (Counters(2, 0, 0), Event.FAILED, Counters(3, 0, 0), Cause.ATTEMPTS_EXHAUSTED),
-    (Counters(3, 2, 0), Event.FAILED, Counters(4, 2, 0), Step.RETRY),
-    (Counters(2, 0, 1), Event.FAILED, Counters(3, 0, 1), Step.RETRY),
-    (Counters(3, 0, 1), Event.FAILED, Counters(4, 0, 1), Cause.ATTEMPTS_EXHAUSTED),
-    (NEW, Event.FAILED_PERMANENTLY, Counters(1, 0, 0), Cause.TERMINAL),
+    (NEW, Event.SUCCEEDED, AttemptCounters(1, 0, 0), Step.DELETE),
+    (NEW, Event.FAILED, AttemptCounters(1, 0, 0), Step.RETRY),
+    (AttemptCounters(2, 0, 0), Event.FAILED, AttemptCounters(3, 0, 0), Cause.ATTEMPTS_EXHAUSTED),
+    (AttemptCounters(3, 2, 0), Event.FAILED, AttemptCounters(4, 2, 0), Step.RETRY),
+    (AttemptCounters(2, 0, 1), Event.FAILED, AttemptCounters(3, 0, 1), Step.RETRY),
+    (AttemptCounters(3, 0, 1), Event.FAILED, AttemptCounters(4, 0, 1), Cause.ATTEMPTS_EXHAUSTED),
+    (NEW, Event.FAILED_PERMANENTLY, AttemptCounters(1, 0, 0), Cause.TERMINAL),
     # Delays have a cap of their own.
-    (Counters(2, 0, 0), Event.DELAYED, Counters(3, 1, 0), Step.DELAY),
-    (Counters(2, 2, 0), Event.DELAYED, Counters(3, 2, 0), Cause.DELAY_CAP),
+    (AttemptCounters(2, 0, 0), Event.DELAYED, AttemptCounters(3, 1, 0), Step.DELAY),
+    (AttemptCounters(2, 2, 0), Event.DELAYED, AttemptCounters(3, 2, 0), Cause.DELAY_CAP),
     # An excused attempt is always refunded.
-    (Counters(11, 0, 9), Event.EXCUSED, Counters(12, 0, 10), Step.RETRY),
+    (AttemptCounters(11, 0, 9), Event.EXCUSED, AttemptCounters(12, 0, 10), Step.RETRY),
     # An interruption is refunded until the message has three refunds, which includes those of excused attempts.
-    (NEW, Event.INTERRUPTED, Counters(1, 0, 1), Step.RETRY),
+    (NEW, Event.INTERRUPTED, AttemptCounters(1, 0, 1), Step.RETRY),
     (suspect(1, 0, 0), Event.INTERRUPTED, suspect(2, 0, 1), Step.RUN_IN_ISOLATION),
     (crashed(1, 0, 0), Event.INTERRUPTED, crashed(2, 0, 1), Step.RUN_IN_ISOLATION),
     # The message then becomes a suspect, and its interruptions in isolation count.
-    (Counters(3, 0, 3), Event.INTERRUPTED, suspect(4, 0, 3), Step.RUN_IN_ISOLATION),
+    (AttemptCounters(3, 0, 3), Event.INTERRUPTED, suspect(4, 0, 3), Step.RUN_IN_ISOLATION),
     (suspect(4, 0, 3), Event.INTERRUPTED, crashed(5, 0, 4), Step.RUN_IN_ISOLATION),
     (crashed(6, 0, 4), Event.INTERRUPTED, crashed(7, 0, 4), Cause.ATTEMPTS_EXHAUSTED),
     # A crash among other messages is provisional, even on the last attempt. A crash in isolation confirms it.
-    (Counters(2, 0, 0), Event.CRASHED_AMONG_OTHERS, suspect(3, 0, 0), Step.RUN_IN_ISOLATION),
+    (AttemptCounters(2, 0, 0), Event.CRASHED_AMONG_OTHERS, suspect(3, 0, 0), Step.RUN_IN_ISOLATION),
     (suspect(1, 0, 0), Event.CRASHED_AMONG_OTHERS, suspect(2, 0, 1), Step.RUN_IN_ISOLATION),
     (NEW, Event.CRASHED_ALONE, crashed(1, 0, 0), Step.RUN_IN_ISOLATION),
     (suspect(1, 0, 0), Event.CRASHED_ALONE, crashed(2, 0, 0), Step.RUN_IN_ISOLATION),
@@ -55,10 +55,10 @@ RULES = [
     (crashed(2, 0, 0), Event.CRASH_FOUND, crashed(2, 0, 0), Step.RUN_IN_ISOLATION),
     (crashed(3, 0, 0), Event.CRASH_FOUND, crashed(3, 0, 0), Cause.WORKER_LOST),
     # Any other result refunds the provisional attempt, and ends the isolation.
-    (suspect(1, 0, 0), Event.FAILED, Counters(2, 0, 1), Step.RETRY),
-    (suspect(1, 0, 0), Event.EXCUSED, Counters(2, 0, 2), Step.RETRY),
-    (suspect(1, 0, 0), Event.SKIPPED, Counters(1, 0, 1), Step.RETRY),
-    (crashed(1, 0, 0), Event.DELAYED, Counters(2, 1, 0), Step.DELAY),
+    (suspect(1, 0, 0), Event.FAILED, AttemptCounters(2, 0, 1), Step.RETRY),
+    (suspect(1, 0, 0), Event.EXCUSED, AttemptCounters(2, 0, 2), Step.RETRY),
+    (suspect(1, 0, 0), Event.SKIPPED, AttemptCounters(1, 0, 1), Step.RETRY),
+    (crashed(1, 0, 0), Event.DELAYED, AttemptCounters(2, 1, 0), Step.DELAY),
     # A message that has not started stays as it is.
     (NEW, Event.NOT_STARTED, NEW, Step.RETRY),
     (suspect(1, 0, 0), Event.NOT_STARTED, suspect(1, 0, 0), Step.RUN_IN_ISOLATION),
@@ -67,7 +67,7 @@ RULES = [
 
 @pytest.mark.parametrize(("before", "event", "after", "outcome"), RULES)
 def test_event_gives_the_counters_and_the_next_step(
-    before: Counters, event: Event, after: Counters, outcome: Step | Cause
+    before: AttemptCounters, event: Event, after: AttemptCounters, outcome: Step | Cause
 ) -> None:
     expected = Verdict(after, Step.DEAD_LETTER, outcome) if isinstance(outcome, Cause) else Verdict(after, outcome)
 
