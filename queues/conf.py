@@ -45,7 +45,8 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
 }
 """The default name of the Celery queue for each role. A source's role is its short name."""
 
-DASHBOARD_STORE = "deadletters.triage.letters.store.Store"
+DASHBOARD_STORE = "deadletters.store.Store"
+"""The default DEAD_LETTER_STORE. It is a dotted path because `queues` must also work without the dashboard."""
 
 MIN_CONNECTIONS = 4
 """The lowest MAX_CONNECTIONS, which leaves one connection for each purpose in `queues.workers.connections`."""

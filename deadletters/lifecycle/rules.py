@@ -9,13 +9,12 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from deadletters.common.failures.warnings import WarningCode
-from deadletters.models import Decision, HoldReason, ItemState, RecoveryStatus
+from deadletters.models import UNRESOLVED, Decision, HoldReason, ItemState, RecoveryStatus
 from queues.core.outcomes import Cause
 
 OPEN, RECOVERING, HELD = RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD
 RECOVERED, GIVEN_UP = RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED
 REDELIVERED = RecoveryStatus.REDELIVERED
-UNRESOLVED = (OPEN, RECOVERING, HELD)
 
 OUTCOME_TIMEOUT = timedelta(hours=1)
 """How long a message that is due may go without an outcome. A run has its own timeout, which comes first."""

@@ -21,6 +21,7 @@ from deadletters.models.groups import (
     SourceCount,
 )
 from deadletters.models.letters import (
+    UNRESOLVED,
     DeadLetter,
     DeadLetterPayload,
     Disposition,
@@ -48,6 +49,7 @@ from deadletters.models.sources import Poller, RemoteSource, SourceToken, Source
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectSettings
 
 __all__ = [
+    "UNRESOLVED",
     "Alert",
     "AlertKind",
     "AlertRule",

@@ -58,6 +58,9 @@ class RecoveryStatus(models.IntegerChoices):
     REDELIVERED = 5, gettext_lazy("Unconfirmed")
 
 
+UNRESOLVED = (RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD)
+"""The statuses of a letter that still needs a recovery or a decision."""
+
 HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
 """The letters that wait for `groups.refingerprint.parse_errors`."""
 

@@ -8,9 +8,9 @@ from django.db import transaction
 
 from deadletters.audit import log
 from deadletters.base import permissions
-from deadletters.lifecycle.rules import HELD, UNRESOLVED, Event
+from deadletters.lifecycle.rules import HELD, Event
 from deadletters.lifecycle.transitions import Cancellation, apply_event, hold_restored
-from deadletters.models import DeadLetter, HoldReason, RecoveryRun, RunState, TaskDelivery
+from deadletters.models import UNRESOLVED, DeadLetter, HoldReason, RecoveryRun, RunState, TaskDelivery
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.recovery import services
 from deadletters.triage.letters.services.bulk import BATCH_ROWS, triage_unresolved

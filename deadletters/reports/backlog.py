@@ -7,9 +7,9 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from deadletters.base.display import visits
-from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, REDELIVERED, UNRESOLVED
+from deadletters.lifecycle.rules import GIVEN_UP, OPEN, RECOVERED, REDELIVERED
 from deadletters.lifecycle.schedule import is_recovery_enabled
-from deadletters.models import DecisionKind, FailureGroup
+from deadletters.models import UNRESOLVED, DecisionKind, FailureGroup
 from deadletters.triage.groups.queries import counts, group_types, lookup, sources
 from deadletters.triage.groups.queries.unfinished import Share, read_share
 from queues.db import fetch_all

@@ -34,7 +34,7 @@ _BUDGETS = (
     "deadletters.triage.groups.refingerprint.REFINGERPRINT_SECONDS",
     "deadletters.triage.groups.rollup.DESCRIBE_SECONDS",
     "deadletters.triage.letters.queries.rows.MASKING_SECONDS",
-    "deadletters.triage.letters.store.COUNTS_TIMEOUT_SECONDS",
+    "deadletters.store.COUNTS_TIMEOUT_SECONDS",
     "deadletters.triage.queues.subscriptions.LOCK_TIMEOUT_SECONDS",
     "deadletters.contents.payloads.secrets.PAGE_SECONDS",
     "deadletters.lifecycle.policies.simulate.SIMULATE_SECONDS",

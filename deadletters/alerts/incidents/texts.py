@@ -16,8 +16,7 @@ from deadletters.alerts.incidents.errors import load_queued_errors
 from deadletters.alerts.incidents.facts import Cohort, Outcome, State
 from deadletters.alerts.incidents.rules import EMERGENCY_SIZE, Context
 from deadletters.base.timeouts import statement_timeout
-from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import Alert, AlertRule, Decision, FailureGroup, GroupFingerprint, Incident
+from deadletters.models import UNRESOLVED, Alert, AlertRule, Decision, FailureGroup, GroupFingerprint, Incident
 from deadletters.models.alerts import Emergency, IncidentCategory, Severity
 from deadletters.triage.groups.queries.counts import count_by_group
 from deadletters.triage.letters.queries.sentences import describe_waits

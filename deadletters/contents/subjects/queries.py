@@ -8,8 +8,7 @@ from uuid import UUID
 
 from django.db.models import Q, QuerySet
 
-from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
 from queues.core.sources import SOURCES
 from queues.db import fetch_all, fetch_value
 

@@ -9,8 +9,8 @@ from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.base.rights import combine_sources
-from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.models import (
+    UNRESOLVED,
     Alert,
     DeadLetter,
     Disposition,

@@ -35,7 +35,7 @@ from deadletters.common.text import make_storable
 from deadletters.lifecycle.rules import RECOVERING
 from deadletters.lifecycle.transitions import ignore_etas
 from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryItem, RunKind
-from deadletters.triage.letters.store import Store
+from deadletters.store import Store
 from deadletters.triage.queues import services
 from deadletters.triage.queues.pauses import get_affected_sources
 from deadletters.triage.queues.queries import body_search, pauses

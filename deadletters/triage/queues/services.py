@@ -14,11 +14,12 @@ from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.base import permissions
 from deadletters.base.exceptions import reason_required
 from deadletters.common.text import make_storable
+from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.lifecycle.transitions import ignore_etas
 from deadletters.models import DeadLetter, Disposition
+from deadletters.store import Store
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_COLUMNS
 from deadletters.triage.letters.services.triage import save_values
-from deadletters.triage.letters.store import ManualMove, Store, move_manually
 from deadletters.triage.queues.pauses import get_affected_sources
 from deadletters.triage.queues.queries.effects import blocks_stream, is_redelivery, select_facts
 from deadletters.triage.queues.queries.messages import get_handler

@@ -11,12 +11,12 @@ from psycopg import errors
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.base import permissions
+from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_COLUMNS
 from deadletters.triage.letters.services.bulk import BATCH_ROWS
 from deadletters.triage.letters.services.triage import save_values
-from deadletters.triage.letters.store import ManualMove, move_manually
 from queues.core.sources import PERSPECTIVES
 from queues.db import fetch_all, set_lock_timeout
 from queues.models import DeadLetterSubscription, Perspective

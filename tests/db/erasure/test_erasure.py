@@ -21,6 +21,7 @@ from deadletters.contents.payloads.patches import Patch
 from deadletters.contents.subjects.queries import get_subject_key
 from deadletters.erasure import steps
 from deadletters.erasure.services import erase_subject, preview_erasure
+from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.models import (
     AlertRule,
     ConnectorState,
@@ -46,7 +47,6 @@ from deadletters.triage.groups import rollup
 from deadletters.triage.groups.merging import merge_groups, unmerge_group
 from deadletters.triage.letters import search, services
 from deadletters.triage.letters.services import retention
-from deadletters.triage.letters.store import ManualMove, move_manually
 from queues import Failure, Subject, Terminal, attribute, handles, send
 from queues.models import (
     DeadLetterSubscription,

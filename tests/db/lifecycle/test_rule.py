@@ -34,8 +34,9 @@ from deadletters.common.digests import compute_message_digest
 from deadletters.lifecycle.policies.apply import enqueue_policy_update, process_updates
 from deadletters.lifecycle.policies.decisions import decide
 from deadletters.lifecycle.policies.queries import PolicyScope
-from deadletters.lifecycle.rules import HELD, HOLD_DECISIONS, OPEN, RECOVERED, RECOVERING, UNRESOLVED
+from deadletters.lifecycle.rules import HELD, HOLD_DECISIONS, OPEN, RECOVERED, RECOVERING
 from deadletters.models import (
+    UNRESOLVED,
     DeadLetter,
     Decision,
     Disposition,

@@ -4,9 +4,9 @@ from importlib import import_module
 
 import pytest
 
+from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.models import DeadLetter, HoldReason
 from deadletters.recovery import builds
-from deadletters.triage.letters.store import ManualMove, move_manually
 from queues import send
 from queues.conf import conf
 from queues.core.sources import INBOX

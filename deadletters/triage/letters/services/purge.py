@@ -16,8 +16,7 @@ from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.base.filters import Cursor, LetterFilter
 from deadletters.base.rights import get_allowed_sources
 from deadletters.contents.subjects.holds import purge_unless_held
-from deadletters.lifecycle.rules import UNRESOLVED
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
 from deadletters.triage.letters.actions import ACTIONS
 from deadletters.triage.letters.queries import listing
 from deadletters.triage.letters.services.changes import clean_reason

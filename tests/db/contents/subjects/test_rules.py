@@ -12,10 +12,10 @@ from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.contents.subjects import expressions, scan
 from deadletters.contents.subjects.finding import find_subjects
 from deadletters.contents.subjects.rules import load_rules, record_settings
+from deadletters.lifecycle.creation import ManualMove, move_manually
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, RecoveryStatus, SubjectRule
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services
-from deadletters.triage.letters.store import ManualMove, move_manually
 from queues import Subject, attribute, handles, hooks, on_dead_letter, send
 from queues.db import fetch_all
 from queues.models import InboxMessage

@@ -9,12 +9,13 @@ from django.utils import timezone
 
 from deadletters import periodic_work
 from deadletters.common.failures.failure import Failure
+from deadletters.lifecycle import creation
 from deadletters.lifecycle.policies import apply
 from deadletters.lifecycle.policies.queries import PolicyScope
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.groups.services import change_group
-from deadletters.triage.letters import services, store
+from deadletters.triage.letters import services
 from queues.core.dead_letters import FailedMessage, RejectedMessage
 from queues.core.outcomes import Cause, FailureReason
 from queues.models import InboxMessage
@@ -46,7 +47,7 @@ def fail_in_drainer(message_id, source="wh_inbox"):
         lease_token=token,
         blocks_stream=source == "wh_perspective_events",
     )
-    store.Store().move([message])
+    creation.move_failed([message])
 
 
 def fail_in_perspective(message_id):
@@ -58,7 +59,9 @@ def fail_by_sql(message_id):
 
 
 def fail_manually(message_id):
-    store.move_manually("wh_inbox", [store.ManualMove(insert_row("wh_inbox", message_id=message_id))], error=ERROR)
+    creation.move_manually(
+        "wh_inbox", [creation.ManualMove(insert_row("wh_inbox", message_id=message_id))], error=ERROR
+    )
 
 
 def fail_in_connector(message_id):
@@ -78,7 +81,7 @@ def fail_on_receipt(message_id):
         instance_id=uuid4(),
         generation="build-1",
     )
-    store.Store().add_rejected([message])
+    creation.add_rejected([message])
 
 
 REPEATABLE = [fail_in_drainer, fail_in_perspective, fail_by_sql, fail_manually, fail_in_connector]

@@ -7,8 +7,8 @@ import pytest
 from django.db.models import Sum
 
 from deadletters.models import FailureGroup, TaskCount
+from deadletters.store import Store
 from deadletters.triage.groups.refingerprint import update_groups
-from deadletters.triage.letters.store import Store
 from queues import Terminal
 from queues.core.sources import OUTBOX
 from queues.db import execute
@@ -59,7 +59,7 @@ def test_drain_saves_its_counts_and_survives_their_rejection(inbox, trigger):
 
 @pytest.mark.django_db
 def test_locked_counts_do_not_block_a_drain(monkeypatch, inbox):
-    monkeypatch.setattr("deadletters.triage.letters.store.COUNTS_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr("deadletters.store.COUNTS_TIMEOUT_SECONDS", 0.05)
     inbox.put()
     with lock_table("deadletters_task_counts"):
         assert inbox.drain().messages == 1

@@ -10,9 +10,9 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 
-from deadletters.lifecycle.rules import UNRESOLVED
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import (
+    UNRESOLVED,
     DeadLetter,
     FailureGroup,
     GroupDelta,

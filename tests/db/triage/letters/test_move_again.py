@@ -12,8 +12,8 @@ from django.db.models.functions import Now
 from deadletters.common.failures.failure import Failure
 from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence, RecoveryPolicy
+from deadletters.store import Store
 from deadletters.triage.groups.refingerprint import update_groups
-from deadletters.triage.letters.store import Store
 from queues.core.dead_letters import FailedMessage
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.locking import wait_for_lock_waiter

@@ -1,0 +1,202 @@
+"""Create dead letters for the built-in queues.
+
+A letter is created when a drainer gives up on a message (`move_failed`), when an operator dead-letters a queued message
+(`move_manually`), or when the inbox rejects a message from a broker (`add_rejected`). Each function runs in the
+caller's transaction. It describes the failure as JSON, and an SQL function in `sql/arrival/` then writes the letter.
+
+The failures of other systems are imported by `deadletters.connectors.importing`.
+"""
+
+import json
+import math
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from uuid_utils.compat import uuid7
+
+from deadletters.base import wakeups
+from deadletters.common.failures.reasons import SourceReason
+from deadletters.contents.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
+from deadletters.contents.payloads.secrets import load_message_secrets
+from deadletters.contents.subjects import scan
+from deadletters.lifecycle.rules import RUNS_ONCE
+from queues.conf import conf
+from queues.core.dead_letters import FailedMessage, RejectedMessage
+from queues.core.outcomes import Cause, FailureReason
+from queues.core.sources import OUTBOX
+from queues.db import execute, fetch_all
+from queues.masking.quoted import Secrets
+
+
+def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
+    """Move claimed messages from their queue to the dead letters, with `deadletters_move_batch` in `move.sql`.
+
+    A message that fails during its recovery returns to its existing letter.
+
+    Args:
+        messages: Messages that share a source and a lease.
+
+    Returns:
+        Letter ids by message id. Messages that are gone or no longer leased are omitted.
+
+    Raises:
+        ValueError: The source or generation is empty.
+    """
+    if not messages:
+        return {}
+    first = messages[0]
+    if not first.source or not first.generation:
+        raise ValueError("A failed message must have a source and a generation.")
+
+    @cache
+    def load_secrets() -> Mapping[UUID, Secrets]:
+        """Read the payloads only if a fingerprint needs their secrets, and then only once."""
+        message_ids = [message.source_id for message in messages if message.may_have_secrets]
+        return load_message_secrets(first.source, message_ids, math.inf)
+
+    moves = [_serialize_failed(message, load_secrets) for message in messages]
+    rows = fetch_all(
+        "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
+        [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
+    )
+    letter_ids = dict(rows)
+    scan.apply_on_arrival(list(letter_ids.values()))
+    # A message that returned to its existing letter is a failed recovery, which a run may be waiting for.
+    new_letter_ids = {move["dead_letter_id"] for move in moves}
+    if any(str(letter_id) not in new_letter_ids for letter_id in letter_ids.values()):
+        wakeups.wake_dispatcher()
+    return letter_ids
+
+
+class ManualMove(NamedTuple):
+    """A message that an operator dead-letters.
+
+    Attributes:
+        reason: A `FailureReason` value, or None if it is unknown.
+        blocks_stream: Whether the letter blocks its stream. None uses the source's default.
+        is_outcome_unknown: A handler that must not be repeated was interrupted, so the letter needs a warning.
+    """
+
+    message_id: UUID
+    reason: int | None = None
+    blocks_stream: bool | None = None
+    is_outcome_unknown: bool = False
+
+
+def move_manually(
+    source: str, messages: Sequence[ManualMove], *, error: str, is_held: bool = False
+) -> dict[UUID, UUID]:
+    """Dead-letter messages at an operator's request, even if a drainer has claimed them.
+
+    Args:
+        source: The queue table.
+        messages: The messages.
+        error: The operator's explanation. Each message's last stored error is appended.
+        is_held: New letters start with an operator's hold. This does not apply to a letter that exists already.
+
+    Returns:
+        Letter ids by message id. Messages that have already left the queue are omitted.
+    """
+    shared = {"error_text": error, "cause": str(Cause.OPERATOR), "include_stored_error": True, "is_held": is_held}
+    moves = [
+        {
+            **shared,
+            "dead_letter_id": str(uuid7()),
+            "source_id": str(message.message_id),
+            "failure_reason": int(FailureReason.UNKNOWN if message.reason is None else message.reason),
+            "source_reason": SourceReason.TASK_INTERRUPTED if message.is_outcome_unknown else None,
+            "blocks_stream": message.blocks_stream,
+        }
+        for message in messages
+    ]
+    sql = "SELECT * FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)"
+    letter_ids = dict(fetch_all(sql, [source, json.dumps(moves), conf().generation]))
+    scan.apply_on_arrival(list(letter_ids.values()))
+    return letter_ids
+
+
+def add_rejected(messages: Sequence[RejectedMessage]) -> None:
+    """Store broker messages that the inbox rejected. A message that already has a letter is ignored."""
+    if not messages:
+        return
+    letters = [_serialize_rejected(message) for message in messages]
+    bodies = [message.body for message in messages]
+    execute(
+        "SELECT deadletters_store_broker_letters(%s, %s::bytea[], %s, %s)",
+        [json.dumps(letters), bodies, messages[0].instance_id, messages[0].generation],
+    )
+    scan.apply_on_arrival([UUID(letter["dead_letter_id"]) for letter in letters])
+
+
+def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping[UUID, Secrets]]) -> dict[str, Any]:
+    """Return one element of the JSON array that `deadletters_move_batch` takes."""
+    text = summary = detail = custom_key = None
+    if failure := message.failure:
+        text = failure.text
+        detail = failure.structure()
+        custom_key = failure.detail.get(CUSTOM_KEY)
+        if message.source == OUTBOX:
+            summary = failure.message.removeprefix("Terminal: ")
+    fingerprint = compute_fingerprint(
+        text,
+        cause=message.cause,
+        reason=message.reason,
+        message_type=message.message_type,
+        custom_key=custom_key,
+        hide=lambda part: load_secrets()[message.source_id].hide(part),
+    )
+    return {
+        "dead_letter_id": str(uuid7()),
+        "source_id": str(message.source_id),
+        "failure_reason": int(message.reason),
+        "source_reason": _get_source_reason(message),
+        "error_text": text,
+        "summary": summary,
+        "failure_detail": detail,
+        "cause": str(message.cause),
+        "last_reported_error": message.last_reported,
+        "attempts": message.attempts,
+        "blocks_stream": message.blocks_stream,
+        "fingerprint": fingerprint.value,
+        "fingerprint_version": fingerprint.version,
+        "error_class": fingerprint.error_class,
+        "error_code": fingerprint.error_code,
+    }
+
+
+def _get_source_reason(message: FailedMessage) -> str | None:
+    """Return the reason that keeps the default policies from repeating a handler that must run at most once."""
+    if message.runs_once and message.reason is FailureReason.LEASE_EXPIRED:
+        return SourceReason.TASK_INTERRUPTED  # The outcome is unknown, so the letter also gets a warning.
+    if message.runs_once and message.cause is Cause.ATTEMPTS_EXHAUSTED:
+        return RUNS_ONCE
+    if message.is_retry_forbidden:
+        return RUNS_ONCE  # Alerts must not take this failure for a `Terminal` that the application has raised.
+    return None
+
+
+def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
+    """Return one element of the JSON array that `deadletters_store_broker_letters` takes."""
+    reason = FailureReason.SERIALIZATION_ERROR
+    fingerprint = compute_fingerprint(
+        message.failure.text, cause=Cause.UNREADABLE, reason=reason, message_type=message.message_type
+    )
+    return {
+        "dead_letter_id": str(uuid7()),
+        "source_id": str(message.message_id),
+        "stream_id": str(message.stream_id) if message.stream_id else None,
+        "message_type": message.message_type,
+        "destination": message.queue,
+        "event_data": message.event_data,
+        "metadata": message.metadata,
+        "failure_reason": int(reason),
+        "error_text": message.failure.text,
+        "failure_detail": message.failure.structure(),
+        "cause": str(Cause.UNREADABLE),
+        "fingerprint": fingerprint.value,
+        "fingerprint_version": fingerprint.version,
+        "error_class": fingerprint.error_class,
+        "error_code": fingerprint.error_code,
+    }
