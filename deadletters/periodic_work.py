@@ -1,5 +1,8 @@
 """The dashboard's periodic work: `list_work` says what runs and how often, and the functions below do the work.
 
+Automatic recovery takes two entries of that list. `recover_due_letters` adds the due letters to recovery runs, and
+`advance_runs` sends them. `deadletters.recovery` explains both.
+
 All state is in the database, so each function is safe to repeat or interrupt.
 """
 
@@ -48,7 +51,7 @@ SCAN_SECONDS = 3
 SCAN_STEP_SECONDS = 0.25
 """After each step of this length, the scan for subjects gives way to any messages that are due."""
 SPOOL_INTERVAL_SECONDS = 45
-"""Workers import their own spool at once. The periodic import only finds what a stopped worker has left."""
+"""Workers import their own spool at once. The periodic import only finds the files of stopped workers."""
 
 Work = partial(periodic.Work, role=DISPATCHER.role)
 
@@ -87,7 +90,7 @@ def list_work() -> list[periodic.Work]:
 def _list_imports() -> list[periodic.Work]:
     try:
         connectors = get_connectors()
-    except ImproperlyConfigured:  # This must not stop the other work.
+    except ImproperlyConfigured:  # Let one entry fail with this error, so that the other work still runs.
         return [Work(name="import letters", function=get_connectors)]
     return [
         Work(
@@ -101,6 +104,7 @@ def _list_imports() -> list[periodic.Work]:
 
 
 def _has_ungrouped() -> Q:
+    """Return the condition under which `roll_up_counts` has letters to group or counts to update."""
     return (
         Q(Exists(GroupDelta.objects.all()))
         | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
@@ -113,6 +117,10 @@ def _has_ungrouped() -> Q:
 
 
 def _has_new_workers() -> Q:
+    """Return the condition that a worker has appeared since this work last started.
+
+    `OuterRef("started_at")` refers to the work's own row in `queues_due_work`.
+    """
     instances = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
     return Q(Exists(instances)) | Q(Exists(SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))))
 
@@ -126,7 +134,8 @@ def import_letters(connector: Connector) -> bool:
     try:
         return importer.run_import(connector, seconds=IMPORT_INTERVAL_SECONDS).has_more
     except importer.ImportRunning:
-        # The other import may have been killed, so only its progress counts as a success.
+        # Another process holds this import's lease, but may have been killed. Report a success only if the connector
+        # has imported recently.
         if ConnectorState.objects.filter(name=connector.name, last_import_at__gt=Now() - importer.LEASE).exists():
             return False
         raise periodic.NothingDone from None
@@ -138,7 +147,10 @@ def roll_up_counts() -> None:
 
 
 def update_index() -> None:
-    """Mask new and stale letters, groups and subjects for a few seconds. The next tick continues a backlog."""
+    """Spend a few seconds indexing the masked text of new and stale letters, groups and subjects.
+
+    The next call continues a backlog.
+    """
     search.update_index(INDEX_SECONDS)
 
 
@@ -152,7 +164,7 @@ def apply_subject_rules() -> bool:
 
 
 def apply_changes() -> bool:
-    """Apply changed policies and holds, and send what operators have asked to retry. Return True if work remains."""
+    """Apply changed policies and holds, and process "Retry now" requests. Return True if work remains."""
     has_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
     return scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True).has_more or has_updates
 

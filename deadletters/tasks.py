@@ -18,10 +18,11 @@ from queues.workers.connections import NoFreeConnection, connect_for_periodic_wo
 
 @queues_task(name=SCHEDULER.task)
 def recover_due(task: Task) -> None:
-    """Poll, which runs `periodic_work.recover_due_letters` if the recovery schedule is due.
+    """Run the periodic work that is due, which includes the recovery scan, `periodic_work.recover_due_letters`.
 
-    This task only polls, because its messages can arrive late, pile up in the broker, or be sent as wake-ups while the
-    schedule is disabled. The beat entry `RECOVERY_SCHEDULE` and the time of the last scan decide whether a scan is due.
+    This task does not call the scan directly, because its messages can arrive late, pile up in the broker, or be sent
+    as wake-ups while the schedule is disabled. The beat entry `RECOVERY_SCHEDULE` and the time of the last scan decide
+    whether a scan is due.
     """
     poller.poll_or_merge(task)
 
@@ -34,7 +35,7 @@ def dispatch_runs(task: Task) -> None:
         if periodic_work.advance_runs():
             wakeups.send(DISPATCHER)
     if not task.request.called_directly:
-        poller.poll_if_due(task)  # The ticks may be waiting behind many of these tasks.
+        poller.poll_if_due(task)  # Beat's tasks may be waiting in the broker behind many copies of this task.
 
 
 schedule.ENTRIES.append(RECOVERY_SCHEDULE)

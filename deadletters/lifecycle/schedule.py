@@ -7,5 +7,5 @@ RECOVERY_SCHEDULE = Entry(name="dead letters: recover due letters", task=SCHEDUL
 
 
 def is_recovery_enabled() -> bool:
-    """Return whether letters may be recovered without a person asking for it. Makes at most one query."""
+    """Return whether automatic recovery is on, which means that its beat entry is enabled. Makes at most one query."""
     return get_timetable(RECOVERY_SCHEDULE).is_enabled

@@ -1,6 +1,7 @@
-"""Wrappers for the SQL that changes a letter's status, checks its call and unblocks its stream.
+"""Wrappers for the SQL functions that change a letter's status, look for identical calls and unblock streams.
 
-Their locks last until the caller's transaction ends. They do not check permissions or write audit entries.
+Their locks last until the caller's transaction ends. They do not check permissions or write audit entries. "Locked
+letters" means that the caller must already have locked those rows. `deadletters.recovery` defines the terms.
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,7 +31,10 @@ _HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
     HoldReason.REFUSED: HoldReason.REFUSED,
     HoldReason.NEEDS_BUILD: HoldReason.REFUSED,
 }
-"""The holds that must outlast the release of `restored`, each with a replacement that only a person can end."""
+"""Maps a letter's current hold to the hold that `hold_restored` gives it instead of `RESTORED`.
+
+These letters must stay held when the `RESTORED` holds are released, so each gets a hold that only an operator can end.
+"""
 
 
 class RecoverResult(StrEnum):
@@ -55,7 +59,8 @@ class RecoverResult(StrEnum):
 class Cancellation:
     """The letters whose recoveries were withdrawn, and those whose messages may already have been sent.
 
-    It is false if no letter was recovering. `has_more` means that more than `MAX_CANCELLED` were.
+    An instance is falsy if no letter was recovering. `has_more` means that more than `MAX_CANCELLED` letters were
+    recovering, so the rest have not been examined.
     """
 
     withdrawn: frozenset[UUID] = frozenset()
@@ -66,6 +71,7 @@ class Cancellation:
         return bool(self.withdrawn or self.too_late)
 
     def __or__(self, other: "Cancellation") -> "Cancellation":
+        """Combine two results. A letter that either has withdrawn no longer counts as too late."""
         withdrawn = self.withdrawn | other.withdrawn
         return Cancellation(withdrawn, (self.too_late | other.too_late) - withdrawn, self.has_more or other.has_more)
 
@@ -96,7 +102,7 @@ class Cancellation:
 
 
 def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: HoldReason | None = None) -> list[UUID]:
-    """Apply an event to those of the locked letters whose status allows it, and return their ids."""
+    """Apply an event to locked letters, and return the ids of the letters whose status allowed it."""
     arguments = [uuid_array(list(dead_letter_ids)), str(event), hold_reason and str(hold_reason)]
     return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
 
@@ -107,7 +113,8 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
     With `skip_locked`, a letter that another transaction has locked is left as it is, and counts as too late.
     """
     recovering = letters.filter(recovery_status=RECOVERING)
-    is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)  # These go last, so that a repeat gets further.
+    # Letters that an earlier call was too late for sort last, so that repeating the call reaches new letters.
+    is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)
     ordered = recovering.alias(is_cancelled=is_cancelled).order_by("is_cancelled")
     found = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
     letter_ids = found[:MAX_CANCELLED]
@@ -120,7 +127,10 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
 
 
 def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
-    """Hold the unresolved ones of locked letters, whose work may have been done since a backup that was restored."""
+    """Hold locked letters after a database restore, and cancel their recoveries.
+
+    Their work may have been done since the backup was taken. Resolved letters are left unchanged.
+    """
     letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
     cancellation = cancel_recoveries(letters)
     apply_event(cancellation.too_late, Event.CANCEL, HoldReason.RESTORED)
@@ -148,12 +158,15 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
 
 
 def ignore_etas(dead_letter_ids: Sequence[UUID]) -> int:
-    """Make those recoveries of locked letters that wait for their task's ETA due now, and return their number."""
+    """Make the recoveries of locked letters due now if they wait for their task's ETA. Return their number."""
     return int(fetch_value("SELECT deadletters_ignore_etas(%s::uuid[])", [uuid_array(dead_letter_ids)]))
 
 
 def lock_calls() -> bool:
-    """Keep others from finding the same calls free, until the transaction ends. Return False if one is looking."""
+    """Try to take the advisory lock for sending calls. Return False if another transaction holds it.
+
+    Without this lock, two transactions could each find that a call is not in flight, and both send it.
+    """
     return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))
 
 
@@ -163,13 +176,14 @@ def is_call_in_run(dead_letter_id: UUID) -> bool:
     if not (call_id := fetch_value(sql, [dead_letter_id])):
         return False
     items = RecoveryItem.objects.filter(call_id=call_id).exclude(dead_letter_id=dead_letter_id)
+    # If another transaction holds the lock, it may be sending one of the waiting items and not have committed yet.
     may_be_next = not lock_calls() and items.filter(state=ItemState.WAITING, run__state=RunState.RUNNING).exists()
     return may_be_next or items.filter(state=ItemState.SENT).exists()
 
 
 def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:
     """Remove the blocks of locked letters on their streams. See `triage.sql`."""
-    # Each call locks a stream. A consistent order prevents deadlocks.
+    # The function locks each letter's stream. A consistent order prevents deadlocks.
     execute(
         "SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l"
         " WHERE dead_letter_id = ANY (%s) AND stream_id IS NOT NULL"

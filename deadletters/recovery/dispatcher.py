@@ -2,6 +2,9 @@
 
 All state is in the run and its items, so any worker can continue after a crash. A step locks the run before any
 of its letters.
+
+`_step` chooses what a run does next. It and the functions that finish a step for it return True if the run has made
+progress and should get another step. They return False if the run is *idle*, which means that it has to wait.
 """
 
 import time
@@ -39,9 +42,12 @@ log = get_logger(__name__)
 IS_DUE = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
 MAX_ITEMS_PER_STEP = 1_000
 MAX_IDLE_GATES = 5
-"""Closed gates that one call checks in vain. Hundreds can wait for hours, so they take turns."""
+"""After `dispatch_runs` has found this many closed gates idle, it only steps those that are known to have work.
+
+Hundreds of gates can stay closed for hours, so they take turns to be checked.
+"""
 MIN_WAKEUP_SECONDS = 0.5
-"""Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
+"""Shortest interval between the steps of a rate-limited run. Its bucket holds a second of tokens, so none are lost."""
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
 
@@ -56,7 +62,8 @@ def dispatch_runs(seconds: float) -> bool:
     cache: CountCache = {}
     while time.monotonic() < deadline:
         if not _dispatch_next(idle, cache):
-            # The process that has locked a run may have counted its items before the outcome that woke this one.
+            # A run that remains is locked by another process, which may have counted the run's items before the
+            # outcome that woke this process. Check again shortly, so that the outcome is not missed.
             if RecoveryRun.objects.filter(_may_have_work(idle), state=RunState.RUNNING).exists():
                 wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
             return False
@@ -64,7 +71,7 @@ def dispatch_runs(seconds: float) -> bool:
 
 
 def _may_have_work(idle: list[RecoveryRun]) -> Q:
-    """Match the runs that are worth a step, after these have turned out to be idle."""
+    """Match the runs that are worth a step, given the runs that have already turned out to be `idle`."""
     is_other = ~Q(pk__in=[run.pk for run in idle])
     if sum(run.waiting_since is not None for run in idle) < MAX_IDLE_GATES:
         return is_other
@@ -83,7 +90,10 @@ def _lock_due_runs() -> QuerySet[RecoveryRun]:
 
 @transaction.atomic
 def _dispatch_next(idle: list[RecoveryRun], cache: CountCache) -> bool:
-    """Step the run that has waited longest, and add it to `idle` if it had no work. Return False if there is none."""
+    """Step the run that has waited longest, and add it to `idle` if it had no work.
+
+    Return False if no run could be locked. Unlike the result of `_step`, True does not mean that the run made progress.
+    """
     run = (
         _lock_due_runs()
         .filter(_may_have_work(idle))
@@ -119,11 +129,11 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
         take_snapshot(run)
         return True
     if not (plan := _get_plan(run)):
-        return True
+        return True  # The plan is invalid, so the run now has a stop reason. The next step ends it.
     if run.state == RunState.READY:
         _start(run, plan)
         return True
-    if not try_share_pauses():
+    if not try_share_pauses():  # A user is pausing or resuming recovery at this moment.
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     if run.is_automatic and not _may_automate(run):
@@ -132,7 +142,7 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     # Other runs still act on their outcomes, and send the letters of sources that are not paused.
     if run.has_gate and get_paused_sources().covers(run.sources):
         return False
-    if run.waiting_since:
+    if run.waiting_since:  # The gate is closed.
         cache.pop(run.pk, None)
         return gate.step(run, plan)
     return _step_running(run, plan, cache)
@@ -150,7 +160,7 @@ def continue_stopping(run: RecoveryRun) -> None:
 
 
 def _get_plan(run: RecoveryRun) -> Plan | None:
-    """Return a run's plan. If that or its patch is invalid, stop the run and return None."""
+    """Return a run's plan. If the plan or the run's patch is invalid, give the run a stop reason and return None."""
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
         try:
             plan = Plan.from_json(run.plan)
@@ -172,7 +182,10 @@ def _start(run: RecoveryRun, plan: Plan) -> None:
 
 
 def _may_automate(run: RecoveryRun) -> bool:
-    """Return False while a policy is being changed. If the schedule is disabled, also take back the queued items."""
+    """Return True if an automatic run may send now: no policy is being changed, and the schedule is enabled.
+
+    If the schedule is disabled, also withdraw the run's queued recoveries, so that their items wait again.
+    """
     if not try_share_policies():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
@@ -194,7 +207,9 @@ def _withdraw_scheduled(run: RecoveryRun) -> bool:
 
 
 def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
-    # Cached counts miss recent outcomes and so understate the capacity. They are safe for sending, but nothing else.
+    """Take the next step of a running run that has no gate, or whose gate is open."""
+    # Cached counts miss recent outcomes, and so understate the capacity. That is safe for sending, but every other
+    # decision needs fresh counts.
     counts = cache.get(run.pk)
     if counts and counts.is_current(run) and counts.waiting > 0 and counts.get_capacity(run, plan) > 0:
         return _send(run, plan, counts)
@@ -202,7 +217,8 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     store.withdraw_blocked_items(run.pk)
     counts = cache[run.pk] = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
-    # This follows the count, so that the run cannot end with a success whose duplicates are still open.
+    # Close duplicates after counting. Otherwise a success could arrive in between, and the run could end while the
+    # duplicates of that success are still open.
     if (plan.duplicates == Duplicates.NEWEST or run.is_automatic) and (closed := duplicates.close_older(run)) != 0:
         return bool(closed)
 
@@ -241,10 +257,14 @@ def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
 
 
 def end_canary(run: RecoveryRun) -> None:
-    """Let a locked run pass a canary that has not failed, or pause the run if a failure might not have been seen."""
+    """End the canary phase of a locked run, unless the canaries are incomplete or have failed.
+
+    The run normally goes on to its other letters. If a canary might have failed unnoticed, the run is paused instead.
+    """
     plan = Plan.from_json(run.plan)
     may_hide_failure = waits.may_hide_failure(run)
-    # Count last. A canary that has just come back no longer looks unconfirmed to the checks before.
+    # Count after that check. If a canary has just failed again, the check no longer sees it as unconfirmed, so the
+    # counts must include its failure.
     counts = ItemCounts.load(run, plan)
     if not counts.ends_canary(run, plan) or counts.get_stop_reason(run, plan):
         return
@@ -274,7 +294,8 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1 or get_paused_sources().covers(run.sources):
         return False
-    # A policy's letters wait until the other call's outcome is known.
+    # An identical call whose outcome is unknown may still be running. Most runs skip the items that would repeat it.
+    # In a policy's run, those items wait instead.
     if (
         not run.is_by_policy
         and plan.duplicates != Duplicates.CONCURRENT

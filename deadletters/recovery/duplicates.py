@@ -1,7 +1,7 @@
 """Send only the newest of a run's identical calls, and close the others once it has succeeded.
 
-Identical calls have the same `RecoveryItem.call_id`. The older ones are skipped when the run starts, so they stay open
-whatever else becomes of the newest or of the run. The caller of each function has locked the run.
+Identical calls have the same `RecoveryItem.call_id`. The older ones are skipped when the run starts, and their letters
+stay open unless the newest succeeds. The caller of each function has locked the run.
 """
 
 from collections import defaultdict
@@ -26,7 +26,7 @@ LATERAL deadletters_get_rejection(
         i.dead_letter_id, i.cycle, i.row_version, %(include_held)s, %(confirmed_at)s, 'manual', NULL, now()) r
 """
 
-# A letter that would be rejected cannot stand for the others.
+# Keeps the newest item of each call waiting, but prefers a letter that would not be rejected when it is sent.
 _SKIP_OLDER_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -41,7 +41,7 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1)) AND (state = 'waiting') IS TRUE
 """  # noqa: S608 - built from constants
 
-# A policy's run gains letters as it goes. One that has failed may yet be sent again, so it still stands for older ones.
+# A policy's run gains letters as it goes. A letter that has failed may be sent again, so it still replaces older ones.
 _SKIP_OLDER_PERIODIC_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -59,7 +59,7 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1 OR has_run_since)) AND (state = 'waiting') IS TRUE
 """  # noqa: S608 - built from constants
 
-# A success stands only for the calls that had failed when it was sent.
+# Selects the skipped duplicates whose call has succeeded. A success only replaces letters that failed before its send.
 _SUPERSEDED_SQL = """
 SELECT item_id, dead_letter_id, newest::uuid
   FROM (SELECT item_id, dead_letter_id, state,
@@ -92,7 +92,7 @@ def skip_older(run: RecoveryRun, plan: Plan) -> None:
 
 
 def skip_older_periodic(run: RecoveryRun) -> None:
-    """Leave only the newest of the identical calls that beat has sent waiting in an automatic run."""
+    """Skip the older of an automatic run's identical calls, but only for tasks that beat has sent."""
     execute(_SKIP_OLDER_PERIODIC_SQL, [run.pk])
 
 

@@ -1,10 +1,17 @@
-"""The gate of a policy's run, which waits for an error to clear.
+"""The gate of a policy's run: a circuit breaker that keeps letters waiting until their error has cleared.
 
-A closed gate sends one due letter a minute, the *canary*. A success opens it, and the run's letters go through the
-usual window. The stop rule closes it again, and so does running out of letters.
+- The gate is closed while `run.waiting_since` is set, as it is in a new run. The dispatcher then calls `step`, which
+  sends one letter a minute as a canary. A success opens the gate.
+- While the gate is open, the dispatcher sends letters as in any other run, limited by `window`. It closes the gate
+  again if too many fail, or if none are left to send (`should_close`).
 
-Every waiting item is due, because the scheduler adds a letter each time that it falls due.
-The caller of each function that takes a run has locked it.
+A letter that fails again returns to the scheduler, which adds it to the run again after its backoff. Every waiting item
+is therefore already due.
+
+The run *releases* a letter that it has skipped: the letter becomes due for the scheduler again, and the item's
+`sends_left` becomes NULL. So `sends_left__isnull=False` selects the items that have not been released.
+
+Unless a function says otherwise, its caller must have locked the run.
 """
 
 from collections.abc import Mapping
@@ -53,14 +60,16 @@ log = get_logger(__name__)
 
 ACTOR = Actor(name="schedule")
 MAX_CANDIDATES = 20
-"""Items that one step tries to send as its canary, if they turn out to be held or changed."""
+"""The most items that one step tries as its canary. It tries the next if a letter has been held or changed."""
 MAX_ADVANCED = 5_000
-"""The most letters whose backoff one success ends. Any others keep their time."""
+"""The most letters whose backoff one success ends. Any others wait until their backoff ends."""
 MAX_OTHER_OUTCOMES = 1_000
 """How many of the latest outcomes of all runs are searched for a success in the gate's group."""
 
 _IS_AT_GATE = Q(next_recovery_at=F("due_since") + MAX_WAIT)
+"""Matches the letters that wait in a policy's run. No column stores that fact: `add_letters` sets these two times."""
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
+"""Matches the letters of tasks that beat has sent."""
 _ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk"), sends_left__isnull=False)
 HAS_CANARY_WORK = Q(
     Exists(_ITEMS.filter(state=ItemState.WAITING)), Q(next_canary_at=None) | Q(next_canary_at__lte=Now())
@@ -69,11 +78,16 @@ HAS_CANARY_WORK = Q(
         _ITEMS.filter(sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED])
     )
 )
-"""Matches the closed gates whose next canary is due, or that may open."""
+"""Matches the runs whose closed gate has a canary due, or may open because a canary is recovered or unconfirmed."""
 
 
 def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
-    """Make locked letters that are due wait in their policy's run. The scheduler next checks each when its day ends."""
+    """Add locked letters that are due to their policy's run, as waiting items.
+
+    A letter may wait for `MAX_WAIT` from its `due_since`. Its `next_recovery_at` becomes the end of that time, when the
+    scheduler holds the letter if it is still waiting. `MAX_WAIT` starts again after the run or the source has been
+    paused, or the schedule disabled.
+    """
     snapshot.add_letters(run, {letter_id: row.sends_left or 0 for letter_id, row in decisions.items()})
     now = database_now()
     restarts_at = now if run.state == RunState.PAUSED else run.interrupted_at
@@ -87,12 +101,15 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
 
 
 def release_skipped(run: RecoveryRun) -> bool:
-    """Let go of a batch of the letters that the run has skipped. Return False if there were none."""
+    """Release a batch of the letters that the run has skipped, except duplicates. Return True if any were released."""
     return bool(_release_letters(run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)))
 
 
 def let_go(run: RecoveryRun) -> int:
-    """Let go of a batch of the letters of a policy's run that is ending, and return their number."""
+    """Release a batch of the letters of a run that is ending, and return their number.
+
+    If a user has stopped the run, hold the letters instead. Otherwise the scheduler would start another run for them.
+    """
     if run.stop_reason == StopReason.BY_USER:
         return _hold_letters(run)
     return _release_letters(run.items.filter(state=ItemState.SKIPPED))
@@ -117,9 +134,9 @@ def _hold_letters(run: RecoveryRun) -> int:
 
 
 def _release_letters(items: QuerySet[RecoveryItem]) -> int:
-    """Have the scheduler decide again about a batch of the items' letters, and return their number.
+    """Return a batch of the items' letters to the scheduler, and return their number.
 
-    A letter that is locked waits for the next step.
+    A letter that another transaction has locked is left for the next step.
     """
     item_ids = dict(items.filter(sends_left__isnull=False).values_list("dead_letter_id", "pk")[: store.SKIP_BATCH_SIZE])
     if not item_ids:
@@ -127,6 +144,7 @@ def _release_letters(items: QuerySet[RecoveryItem]) -> int:
     at_gate = DeadLetter.objects.filter(_IS_AT_GATE, pk__in=item_ids)
     unlocked = list(at_gate.select_for_update(skip_locked=True).values_list("pk", flat=True))
     DeadLetter.objects.filter(pk__in=unlocked).update(next_recovery_at=F("due_since"))
+    # This queries `at_gate` again. The letters that still match are those that could not be locked.
     released = item_ids.keys() - set(at_gate.values_list("pk", flat=True))
     return RecoveryItem.objects.filter(pk__in=[item_ids[each] for each in released]).update(sends_left=None)
 
@@ -139,9 +157,10 @@ def _has_scheduled_letter() -> Q:
 
 
 def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
-    """Return True if the stop rule applies to an open gate's latest outcomes, or if it has nothing more to send.
+    """Return True if an open gate must close, because too many letters have failed or none are left to send.
 
-    Earlier outcomes do not count, because the successes of a long run would hide that the error has returned.
+    The stop rule is applied to the latest outcomes only. With the default plan, the gate closes if 10 of the last 50
+    have failed. Otherwise the successes of a long run would hide that the error has returned.
     """
     if plan.stop_failures and counts.failed >= plan.stop_failures:
         outcomes = run.items.filter(sends_left__isnull=False, sent_at__gte=run.opened_at)
@@ -150,13 +169,14 @@ def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
         latest = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:size])
         if sum(state in (*FAILED, ItemState.TIMED_OUT) for state in latest) >= plan.stop_failures:
             return True
-    if counts.in_flight:  # A waiting item may be behind one of those.
+    if counts.in_flight:
+        # Stay open for any waiting item, because it may only be waiting for an item that is in flight.
         return not counts.waiting and counts.failed > 0
     return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
 
 
 def close(run: RecoveryRun, counts: ItemCounts) -> None:
-    """Close an open gate. After a failure, its first canary waits for a whole interval."""
+    """Close an open gate. If any letter has failed, the first canary waits for `CANARY_INTERVAL`."""
     now = database_now()
     store.update_run(run.pk, waiting_since=now, next_canary_at=now + CANARY_INTERVAL if counts.failed else None)
     if counts.failed:
@@ -167,7 +187,8 @@ def close(run: RecoveryRun, counts: ItemCounts) -> None:
 def step(run: RecoveryRun, plan: Plan) -> bool:
     """Take the next step of a run whose gate is closed. Return False if there is nothing to do yet."""
     now = database_now()
-    # Read this first. A letter that gets its outcome in between then counts twice, but is never missed.
+    # Outcomes arrive without the run's lock, so read this before the checks below. An item that gets its outcome in
+    # between is then seen both as sent and as ended. In the other order, it could be missed, and the run would finish.
     has_sent_items = run.items.filter(state=ItemState.SENT).exists()
     store.withdraw_blocked_items(run.pk)
     if (closed := duplicates.close_older(run)) != 0:
@@ -189,12 +210,13 @@ def _has_letters_to_send(run: RecoveryRun) -> bool:
 
 
 def _finish(run: RecoveryRun) -> bool:
+    """End a run that has nothing left to send, or release a batch of its letters first. Return False to wait."""
     if let_go(run):
         return True
     if run.items.filter(state=ItemState.SKIPPED, sends_left__isnull=False).exists():
-        return False  # Its letter is locked.
+        return False  # A skipped item has not been released yet, because its letter is locked.
     if _get_unconfirmed_canaries(run).filter(~_has_returned()).exists() and not _is_overdue(run):
-        return False  # If the message comes back, this run tries it again.
+        return False  # If an unconfirmed canary comes back as a letter, this run must try it again.
     if _awaits_duplicates(run):
         return False
     store.end_run(run.pk, RunState.FINISHED)
@@ -203,9 +225,10 @@ def _finish(run: RecoveryRun) -> bool:
 
 
 def _awaits_duplicates(run: RecoveryRun) -> bool:
-    """Return True if periodic calls are in their first delay, although one that was sent later has succeeded.
+    """Return True if the run must stay active to close the duplicates of a periodic task that it has recovered.
 
-    This run closes the identical ones when they are due. The next run would send them.
+    Letters of periodic tasks that failed before that recovery was sent may still be in their first delay. When they
+    become due, this run closes the identical ones as duplicates, whereas a new run would send them.
     """
     periodic = DeadLetter.objects.filter(_IS_PERIODIC, pk=OuterRef("dead_letter_id"))
     sent_at = run.items.filter(Exists(periodic), state=ItemState.RECOVERED).aggregate(at=Max("sent_at"))["at"]
@@ -216,11 +239,16 @@ def _awaits_duplicates(run: RecoveryRun) -> bool:
 
 
 def _is_overdue(run: RecoveryRun) -> bool:
+    """Return True if no canary has a deadline in the future."""
     return not run.get_canaries().filter(deadline_at__gt=Now()).exists()
 
 
 def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
-    """Return True if a letter that was sent since the gate closed has succeeded, as far as its source can tell."""
+    """Return True if a letter that was sent since the gate closed has succeeded, as far as its source can tell.
+
+    An unconfirmed canary counts at once for the outbox. For any other source, it counts after it has had time to fail
+    again.
+    """
     if run.get_canaries().filter(state=ItemState.RECOVERED).exists() or _has_other_success(run):
         return True
     canaries = _get_unconfirmed_canaries(run)
@@ -232,7 +260,11 @@ def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 
 
 def _has_stayed_away(canaries: QuerySet[RecoveryItem], source: str, now: datetime) -> bool:
-    """Return True if a redelivered canary has had time to fail again, and its connector has checked for that."""
+    """Return True if an unconfirmed canary has not failed again within `observation_seconds`.
+
+    A connector that polls sees a failure only when it imports. For such a source, the time is measured up to when the
+    connector last caught up, instead of up to `now`.
+    """
     connector = get_connectors().get(source)
     checked_at: datetime | None = now
     if connector and connector.polls:
@@ -245,7 +277,11 @@ def _has_stayed_away(canaries: QuerySet[RecoveryItem], source: str, now: datetim
 
 
 def _has_returned() -> Exists:
-    """Match the items whose message has come back without its token. The new letter has inherited their count."""
+    """Match the items whose message has failed again without its recovery token, and so has become a new letter.
+
+    The new letter has the same digest and source, was imported after the recovery, and has inherited the count in
+    `recovery_attempts`.
+    """
     copies = DeadLetter.objects.alias(
         digest=KT("origin__digest"), imported_at=Cast(KT("origin__imported_at"), DateTimeField())
     ).filter(
@@ -260,7 +296,10 @@ def _has_returned() -> Exists:
 
 
 def _has_other_success(run: RecoveryRun) -> bool:
-    """Return True if a person or a build retry has just recovered a letter of the run's group and source."""
+    """Return True if a letter of the run's group and source was sent and recovered since the gate closed.
+
+    This finds the successes outside this run, such as those of an operator or a build retry.
+    """
     latest = Occurrence.objects.filter(recovery_ended_at__gte=run.waiting_since).order_by("-recovery_ended_at")
     recovered = Occurrence.objects.filter(
         pk__in=latest.values("pk")[:MAX_OTHER_OUTCOMES],
@@ -283,7 +322,7 @@ def _select_group_letters(run: RecoveryRun) -> DeadLetterQuerySet:
 
 
 def _open(run: RecoveryRun, now: datetime) -> None:
-    """Open a gate, and end the backoff of its letters."""
+    """Open the gate, and end the backoff of the group's letters, so that they can join the run at once."""
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
     delayed = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
     delayed = delayed.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
@@ -292,7 +331,7 @@ def _open(run: RecoveryRun, now: datetime) -> None:
     decisions = decide(letter_ids, now=now)
     run.refresh_from_db()
     add_letters(run, {pk: row for pk, row in decisions.items() if row.run_id == run.pk and row.is_due(now)})
-    duplicates.skip_older_periodic(run)  # Some may have joined while the canary was running.
+    duplicates.skip_older_periodic(run)  # Periodic letters may have joined while the canary was running.
     if _has_letters_to_send(run):
         _record(run, "run_continue", canaries=run.canary_count)
 
@@ -310,18 +349,21 @@ def _select_candidates(run: RecoveryRun, plan: Plan, now: datetime) -> QuerySet[
 
 
 def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
+    """Send one letter through a closed gate. Return True if any item was sent or skipped."""
     if not lock_calls():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     items = _select_candidates(run, plan, now)
-    # If the error has already cleared, the oldest letter keeps the run in order. After that, bad letters are often
-    # adjacent, and must not keep the gate closed.
+    # The first canary is the oldest letter, which keeps the run in order if the error has already cleared. Later
+    # canaries are chosen at random among the letters with the most sends left. Letters that can never succeed are
+    # often adjacent, and trying them in order would keep the gate closed.
     items = (
         items.order_by("-sends_left", RANDOM_ORDER) if run.canary_count else items.order_by("-is_canary", "position")
     )
     candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
     if not candidates:
-        store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)  # The search may have read every item.
+        # The search may have read every item, so do not repeat it before the next interval.
+        store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)
         return bool(store.skip_rejected_items(run.pk, plan))
 
     for item_id in candidates:
@@ -334,7 +376,7 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
             return True
         if not skipped:
             return False
-    store.skip_rejected_items(run.pk, plan)  # Probably the whole group has been held.
+    store.skip_rejected_items(run.pk, plan)  # Every candidate was skipped, so the whole group is probably held.
     return True
 
 

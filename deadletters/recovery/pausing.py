@@ -1,7 +1,7 @@
 """Pause and resume all recovery. `lifecycle/pauses.py` describes the rows.
 
-A pause takes back the recoveries that are still queued. Each then waits for its run or its policy, so resuming only has
-to end the pause.
+A pause withdraws the recoveries that are still queued. Their letters then wait in a run or for their policy, so
+resuming only has to end the pause. `TakenBack.need_person` counts the exceptions.
 """
 
 from collections import defaultdict
@@ -43,11 +43,12 @@ RUN_REASON = "Taken back when recovery was paused"
 
 @dataclass(frozen=True, kw_only=True)
 class TakenBack:
-    """What has become of the recoveries that were under way.
+    """The effect of a pause on the recoveries that were under way.
 
     Attributes:
-        withdrawn: Those taken from their queues. `need_person` of them are not sent again by themselves.
-        too_late: Those that may still run.
+        withdrawn: The number of recoveries that were removed from their queues.
+        need_person: How many of the withdrawn recoveries an operator must start again after the pause.
+        too_late: The number of recoveries that were not withdrawn, and may still run.
     """
 
     withdrawn: int = 0
@@ -79,7 +80,7 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
 
     Args:
         user: The acting user.
-        sources: Names as in the `source` filter. The default is all that the user may recover.
+        sources: Names as in the `source` filter. The default is every source that the user may recover.
         reason: Shown on every page.
 
     Raises:
@@ -111,7 +112,7 @@ def resume(
 ) -> Result:
     """End the pauses that `pause` makes with the same arguments. The message names any sources that stay paused.
 
-    Without `force`, the pauses of other users remain, so that a deploy script cannot end one made in an emergency.
+    Without `force`, the pauses of other users remain, so that a deploy script cannot end an emergency pause.
     `seen_at` is the start of the newest pause that the user has seen. Later pauses remain, even with `force`.
 
     Raises:
@@ -146,7 +147,7 @@ def resume(
 
 
 def describe(values: Collection[str]) -> str:
-    """Name the sources of pauses, masked."""
+    """Return the masked names of the paused sources, for display."""
     return _("all sources") if ALL_SOURCES in values else describe_sources(values)
 
 
@@ -155,7 +156,7 @@ def _describe_for_audit(values: Collection[str]) -> str:
 
 
 def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
-    """Check the permission, and return the actor and the `value` of each row that the request is about."""
+    """Check the permission. Return the actor, and the `SourcePause.value` of each source to pause or resume."""
     if not names:
         own = set(get_allowed_sources(user, permissions.RECOVER).names or ()) - {ALL_SOURCES}
         return authorize(user, permissions.RECOVER, sources=own or None), own or {ALL_SOURCES}
@@ -167,7 +168,7 @@ def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
 
 
 def take_back_queued(sources: Collection[str] = (ALL_SOURCES,)) -> TakenBack:
-    """Take back up to `MAX_CANCELLED` paused recoveries of these sources. The sweep repeats this for any others."""
+    """Withdraw up to `MAX_CANCELLED` queued recoveries of paused sources. `timeouts.sweep` withdraws any others."""
     if not (paused := get_paused_sources()):
         return TakenBack()
     recovering = DeadLetter.objects.filter(paused.as_filter(), recovery_status=RECOVERING)
@@ -179,12 +180,19 @@ def take_back_queued(sources: Collection[str] = (ALL_SOURCES,)) -> TakenBack:
 
 
 def take_back_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
-    """Handle `recoveries_returned`, so that a recovery that was too late for a pause gets no further attempt."""
+    """Receive the signal `recoveries_returned`, and withdraw those recoveries if their source is paused.
+
+    A recovery that was already running when the pause began therefore gets no further attempt.
+    """
     _take_back(letter_ids)
 
 
 def _take_back(letter_ids: Sequence[UUID]) -> tuple[int, int]:
-    """Take back those of the recoveries that are paused and queued. Return their number, and how many need a person."""
+    """Withdraw the letters' recoveries that are paused and still queued.
+
+    If an operator sent a letter and no run has it now, start a run that sends it after the pause. Return the number of
+    withdrawn recoveries, and how many of them an operator must start again.
+    """
     rows = []
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
         batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
@@ -201,7 +209,7 @@ def _take_back(letter_ids: Sequence[UUID]) -> tuple[int, int]:
 
 
 def _start_run(letter_ids: Sequence[UUID], actor: Actor, *, ignore_eta: bool) -> int:
-    """Start a run that queues the letters again as they were, unless they change. Return how many wait in it."""
+    """Start a run that sends withdrawn letters again, unless they change first. Return its number of waiting items."""
     plan = Plan(
         canary=0,
         ramp=0,
@@ -214,5 +222,5 @@ def _start_run(letter_ids: Sequence[UUID], actor: Actor, *, ignore_eta: bool) ->
     run_id = services.start_automatic(kind=RunKind.MANUAL, scope=scope, plan=plan, by=actor, reason=RUN_REASON)
     assert run_id is not None  # Only build retries can be duplicates.
     store.update_run(run_id, confirmed_at=Now())
-    snapshot.take_snapshot(RecoveryRun.objects.get(pk=run_id))  # At once, so that it notices any later hold.
+    snapshot.take_snapshot(RecoveryRun.objects.get(pk=run_id))  # Now, so that the run notices any later hold.
     return runs.count_waiting(run_id)

@@ -33,9 +33,11 @@ class Progress:
     Attributes:
         state: A `RunState`, or "starting" for a started run that waits for its start time or for a worker.
         counts: The number of items in each `ItemState`.
-        canary: The size of the canary, or 0 once the run has passed it.
+        canary: The number of canaries, or 0 if the run has none or has passed its canary phase.
         is_waiting_for_canary: The run's gate is closed.
         stop_message: The translated stop reason, if any.
+        pause_message: The translated reason for which the run has paused itself, if any.
+        closed_duplicates: The number of letters that were given up because an identical call was recovered.
     """
 
     state: str
@@ -201,7 +203,7 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
 
 
 def format_duration(seconds: float) -> str:
-    """Round a duration to the largest unit that it has two of, such as "90 min" or "3 d". Must match times.js."""
+    """Format a duration in the largest unit that fits at least twice, as in "90 min" or "3 d". Must match times.js."""
     units = (("d", 86_400), ("h", 3_600), ("min", 60))
     unit, size = next(((unit, size) for unit, size in units if seconds >= 2 * size), ("s", 1))
     return format_time_unit(f"{int(seconds / size + 0.5):,}", unit)  # round() would round a half to even.

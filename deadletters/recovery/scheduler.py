@@ -1,6 +1,7 @@
-"""Hand the letters that are due to the run of their group and source, whose gate decides when they are sent.
+"""Scan for letters that are due for automatic recovery, and add each to the run of its group and source.
 
-All state is in the database, so any worker can scan, and concurrent scans are safe.
+The scan sends nothing: `dispatcher` and `gate` decide when a run sends its letters. All state is in the database, so
+any worker can scan, and concurrent scans are safe.
 """
 
 import time
@@ -33,11 +34,14 @@ SCAN_ROWS = 500
 RECHECK_DELAY = timedelta(seconds=30)
 """A due letter is postponed by this much if it has no group yet, or if its run is busy."""
 REQUEST_DELAY = timedelta(minutes=10)
-"""A request is taken up again after this time, in case its run has skipped the letter."""
+"""The scan checks a "Retry now" letter again after this time, in case its run has skipped it."""
 RUN_LOCK_SECONDS = 0.5
-"""The dispatcher locks a run before its letters, so waiting any longer for a run could end in a deadlock."""
+"""The longest wait for a run's lock.
+
+The scan locks letters before their run, and the dispatcher does the opposite, so a longer wait could end in a deadlock.
+"""
 REQUEST_PLAN = Plan(canary=0, ramp=0, stop_failures=None)
-"""Requests mix unrelated errors, so one letter's failure says nothing about the others."""
+"""The plan for "Retry now" letters. It has no canary or stop rule, because their errors may be unrelated."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,7 +69,7 @@ def recover_due(*, seconds: float, requested_only: bool = False) -> ScanResult:
 
 @transaction.atomic
 def _process_batch(*, requested_only: bool) -> int:
-    """Process the most overdue letters and return their number."""
+    """Process the most overdue letters. Return their number, which is 0 if another process is scanning."""
     if not try_lock():
         return 0
     now = database_now()
@@ -76,7 +80,11 @@ def _process_batch(*, requested_only: bool) -> int:
 
 
 def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
-    """Act on the decisions for locked letters. None stays due, so none can starve later ones. Needs `try_lock`."""
+    """Decide what happens to each letter, and act on the decision. The caller must lock them and hold `try_lock`.
+
+    A letter that is due under its policy joins the policy's run, and "Retry now" letters get a run of their own. For
+    any other letter, the decision is saved, which may hold or reschedule it.
+    """
     decisions = decide(letter_ids, now=now)
     due = {letter_id: row for letter_id, row in decisions.items() if row.is_due(now)}
     apply_policies(list(decisions.keys() - due.keys()), reschedule=False)
@@ -85,10 +93,12 @@ def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
     for (group_id, source), of_group in _split_by_group(due).items():
         if run := _lock_run(group_id, source, now):
             gate.add_letters(run, of_group)
+    # Postpone any letter that is still due. Otherwise every batch would start with it, and starve later letters.
     DeadLetter.objects.filter(pk__in=letter_ids, next_recovery_at__lte=now).update(next_recovery_at=now + RECHECK_DELAY)
 
 
 def _split_by_group(decisions: Mapping[UUID, LetterDecision]) -> dict[tuple[UUID, str], dict[UUID, LetterDecision]]:
+    """Split the decisions by their letter's group id and source."""
     groups = GroupFingerprint.objects.filter(
         fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
     )
@@ -100,7 +110,10 @@ def _split_by_group(decisions: Mapping[UUID, LetterDecision]) -> dict[tuple[UUID
 
 
 def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
-    """Return the policies' run for a group and source, and start one if there is none. Return None if it is busy."""
+    """Lock and return the policy's run for a group and source. Start a run if the last one has ended.
+
+    Return None if another transaction has locked the run, or if the run is stopping.
+    """
     try:
         with statement_timeout(RUN_LOCK_SECONDS):
             runs = RecoveryRun.objects.select_for_update().filter(has_gate=True)
@@ -115,7 +128,8 @@ def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
     scope = Matching(filters=LetterFilter(group=str(group_id), source=get_filter_value(source)))
     run_id = services.start_automatic(kind=RunKind.SCHEDULE, scope=scope, plan=Plan(), by=gate.ACTOR, group_id=group_id)
     assert run_id is not None  # Only build retries can be duplicates.
-    # The run takes no snapshot of its scope, because policies may cover only some of those letters.
+    # The run starts as RUNNING and takes no snapshot of its scope, because policies may cover only some of its letters.
+    # Its gate starts closed (`waiting_since`), and replaces the canary phase of other runs (`has_passed_canary`).
     RecoveryRun.objects.filter(pk=run_id).update(
         state=RunState.RUNNING,
         sources=[source],
@@ -131,6 +145,7 @@ def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
 
 
 def _start_requested_run(letter_ids: Sequence[UUID], now: datetime) -> None:
+    """Start a run for the letters for which an operator has chosen "Retry now"."""
     DeadLetter.objects.filter(pk__in=letter_ids).update(next_recovery_at=now + REQUEST_DELAY)
     run_id = services.start_automatic(
         kind=RunKind.SCHEDULE,

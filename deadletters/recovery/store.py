@@ -1,4 +1,11 @@
-"""Write recovery runs and their items. The caller must have locked the run."""
+"""Choose and send the items of recovery runs, and write the state of both. The caller must lock a run to change it.
+
+Start at `send_items`. It chooses among `get_sendable_items`, and passes them to `send_batch`, which calls the SQL
+function that queues their messages.
+
+In the SQL, `OFFSET 0` and `LATERAL (... LIMIT 1)` keep PostgreSQL from flattening a subquery into a join, so that it
+looks up each row by its key.
+"""
 
 from datetime import datetime, timedelta
 from typing import Any
@@ -37,6 +44,8 @@ IS_FIRST_IN_STREAM = Q(stream_id=None) | ~Q(
 )
 """Matches the items whose letter does not have to wait for an earlier letter of its stream."""
 
+# `mark_canaries` gives the rules. `rank` numbers the letters of each type and target, so ordering by it takes one
+# letter of each before a second of any.
 _MARK_CANARIES_SQL = f"""
 WITH waiting AS (
     SELECT item_id, dead_letter_id, position,
@@ -59,6 +68,7 @@ UPDATE deadletters_recovery_items SET is_canary = true
        SELECT item_id FROM ranked ORDER BY goes_last, rank, may_not_return DESC, item_id LIMIT %(count)s))
 """  # noqa: S608 - built from constants
 
+# Selects the calls of one run whose outcome is unknown, and which may therefore still be running.
 # An outcome is unknown after a timeout, or after a refusal whose token shows that the message may have been published.
 # Within a run, such a call stays blocked until the run ends. A policy's run is exempt, because it may never end.
 _UNKNOWN_IN_RUN_SQL = """
@@ -88,7 +98,9 @@ SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l 
 """  # noqa: S608 - built from constants
 _UNCONFIRMED_CALLS_SQL = f"{_UNKNOWN_IN_RUN_SQL} UNION ALL {_UNKNOWN_ELSEWHERE_SQL}"
 
-# The items cover a letter that a patch has changed. The letters cover a recovery without a run, or after its timeout.
+# Matches the items for which no identical call is in flight or has an unknown outcome. Calls in flight are read from
+# two tables. Sent items include a letter that a patch has changed. Recovering letters include a recovery that has no
+# run, or whose item has timed out.
 _IS_CALL_FREE_SQL = f"""
 call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
     SELECT i.call_id FROM deadletters_recovery_items i WHERE i.state = 'sent'
@@ -99,6 +111,7 @@ call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
      WHERE l.recovery_status = {RecoveryStatus.RECOVERING}), NULL)))
 """  # noqa: S608 - built from constants
 
+# Matches the items whose stream is blocked by a letter that another manual run is about to send.
 # A pause can leave the letters of a stream in several runs, which then resume in any order.
 _IS_BEHIND_OTHER_RUN_SQL = """
 deadletters_recovery_items.stream_id IS NOT NULL AND EXISTS (
@@ -128,12 +141,13 @@ def end_run(run_id: UUID, state: RunState) -> None:
 
 
 def mark_canaries(run: RecoveryRun, count: int) -> None:
-    """Choose the items to send first: the oldest of each type and target, but only the first of a stream or call.
+    """Mark the `count` items that the run sends first. They are the oldest of each message type and target.
 
-    In a destination that keeps the order, no type may overtake another, so its oldest letters are chosen.
-    Letters that may not return get a canary of their own, so that other canaries do not pass for them.
-    A build retry prefers letters that have never been retried, whatever their type. That preference does not apply to
-    letters that may not return, because the run would pause without their canary.
+    - Only the first letter of a stream, or the first of several identical calls, can be a canary.
+    - If a destination keeps messages in order, its oldest letters are chosen whatever their type.
+    - Letters that may not return get a canary of their own, so that other canaries do not pass on their behalf.
+    - A build retry prefers letters that have never been retried, whatever their type. That preference does not apply to
+      letters that may not return, because the run would pause without their canary.
     """
     if count:
         params = {
@@ -156,10 +170,14 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 
 def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
-    """Return the waiting items that are not paused, and whose call is not in flight in any run.
+    """Return the waiting items that the run may send now.
 
-    With a patch, nor may their stream be in flight. An item also waits while another run is about to send the letter
-    that blocks its stream.
+    An item has to wait if:
+    - recovery is paused for its source;
+    - this is a manual run, and another manual run is about to send the letter that blocks the item's stream;
+    - its ETA is in the future, and the run is in its canary phase and has other items that are due;
+    - the run has a patch, and another item of its stream is in flight; or
+    - an identical call may still be running, unless the plan sends duplicates concurrently.
     """
     items = run.items.filter(state=ItemState.WAITING)
     if paused := get_paused_sources():
@@ -168,7 +186,7 @@ def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
         items = items.exclude(RawSQL(_IS_BEHIND_OTHER_RUN_SQL, [run.pk], BooleanField()))  # noqa: S611 - a constant
     if plan.is_in_canary(run) and not plan.ignore_eta:
         due_items = items.exclude(delayed_until__gt=Now())
-        if due_items.exists():  # They would have to wait for a canary that is not due.
+        if due_items.exists():  # A canary that is not due would make the due items wait.
             items = due_items
     if run.patch:
         busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
@@ -187,13 +205,17 @@ def get_scheduled_items(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 
 
 def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
-    """Return up to `limit` of the next sendable items, of which none has to wait for another."""
+    """Return the ids of up to `limit` sendable items that may be in flight together.
+
+    Only the first of several identical calls is chosen, unless the plan sends them concurrently. An automatic run, or a
+    run with a patch, also chooses only the first item of each stream.
+    """
     has_lock = lock_calls()
     items = get_sendable_items(run, plan).order_by("-is_canary", "position")
     if run.has_gate:
         items = _select_first_in_streams(items, limit)
     keeps_order = bool(run.patch) or run.is_automatic
-    first_items: dict[UUID, UUID] = {}
+    first_items: dict[UUID, UUID] = {}  # The key is the call or stream that allows only one item, or else the item.
     for item_id, stream_id, call_id in items.values_list("pk", "stream_id", "call_id")[:limit]:
         if call_id and plan.duplicates != Duplicates.CONCURRENT:
             if not has_lock:
@@ -206,27 +228,33 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
 
 
 def _select_first_in_streams(items: QuerySet[RecoveryItem], limit: int) -> QuerySet[RecoveryItem]:
-    # Checking only the next items usually suffices, and saves reading all that are behind them in their streams.
+    """Narrow `items` to those that are first in their stream."""
+    # The next `limit` items usually include such an item. Checking them first saves reading all the later items.
     first_items = items.filter(IS_FIRST_IN_STREAM)
     next_items = first_items.filter(pk__in=list(items.values_list("pk", flat=True)[:limit]))
     return next_items if next_items.exists() else first_items
 
 
 def skip_unconfirmed_calls(run: RecoveryRun) -> int:
-    """Skip the items whose call may still be running, and return their number."""
+    """Skip the waiting items for which an identical call has an unknown outcome, and return their number."""
     call_ids = {call_id for (call_id,) in fetch_all(_UNCONFIRMED_CALLS_SQL, [run.pk] * 2)}
     items = run.items.filter(state=ItemState.WAITING, call_id__in=call_ids)
     return items.update(state=ItemState.SKIPPED, reason=ItemReason.DUPLICATE_UNKNOWN, ended_at=Now())
 
 
 def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
-    """Send the given waiting items, or none if `lock_groups` fails. The result is that of `send_items`."""
+    """Send the given waiting items. Return the number sent to each source, and the number skipped.
+
+    Nothing is sent or skipped if `lock_groups` fails.
+    """
     if not lock_groups(item_ids):
         return {}, 0
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     if not run.destination:
         destinations.refresh(DeadLetter.objects.filter(pk__in=letter_ids))
-    if run.is_by_policy:  # The warning stops a policy. A person's run gets it afterwards, for its canaries.
+    # A policy's run adds the warning before sending, so that the warning stops the send. Other runs add it afterwards,
+    # so that it only affects how their canaries are judged.
+    if run.is_by_policy:
         destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
@@ -237,7 +265,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     if not run.is_by_policy:
         sent_ids = letter_ids.filter(state=ItemState.SENT)
         destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=sent_ids))
-    if plan.refused_signatures:
+    if plan.refused_signatures:  # Record the operator's choice of how these letters' arguments are passed.
         letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
         covered = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)
         tokens = RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids)
@@ -245,14 +273,15 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     if plan.ignore_eta:
         sent = RecoveryItem.objects.filter(pk__in=item_ids, state=ItemState.SENT)
         ignore_etas(list(sent.values_list("dead_letter_id", flat=True)))
-    skipped = counts.pop(None, 0)
+    skipped = counts.pop(None, 0)  # The SQL function counts skipped items under a NULL source.
     return counts, skipped
 
 
 def lock_groups(item_ids: list[UUID]) -> bool:
-    """Make a new hold of these items' groups wait for this transaction, so that nothing is sent after it.
+    """Lock the groups of these items, so that no letter is sent after an operator has held its group.
 
-    If one is already being saved, return False and have the dispatcher try again.
+    A new hold waits for this transaction. If a hold is already being saved, return False and wake the dispatcher to try
+    again.
     """
     is_locked = fetch_value("SELECT deadletters_lock_item_groups(%s)", [item_ids])
     if not is_locked:
@@ -261,7 +290,7 @@ def lock_groups(item_ids: list[UUID]) -> bool:
 
 
 def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
-    """Skip the held and changed letters among the next `SKIP_BATCH_SIZE`, and return their number."""
+    """Skip the items whose letter is held or has changed, among the next `SKIP_BATCH_SIZE`. Return their number."""
     params: list[Any] = [run_id, SKIP_BATCH_SIZE, plan.include_held]
     return int(fetch_value("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params))
 

@@ -19,7 +19,7 @@ MAX_BATCHES = 100
 
 _SWEEPS = (
     "SELECT deadletters_sweep_cancelled(%(limit)s)",
-    # The dispatcher does this for running runs, but not for paused or stopped ones.
+    # The dispatcher withdraws blocked items of running runs, but not of paused or stopped ones.
     "SELECT deadletters_withdraw_blocked_items(%(limit)s)",
     "SELECT deadletters_time_out_receipts(%(limit)s, %(timeout)s)",
     "SELECT deadletters_end_overdue_items(%(limit)s)",
@@ -31,7 +31,7 @@ _SWEEPS = (
 def sweep() -> int:
     """End paused, cancelled, blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
     params: dict[str, Any] = {"limit": BATCH_ROWS, "timeout": OUTCOME_TIMEOUT, "lost_after": LOST_AFTER}
-    with transaction.atomic():  # First, so that what a pause has missed does not time out.
+    with transaction.atomic():  # This comes first, so that recoveries that a pause has missed do not time out.
         total = pausing.take_back_queued().withdrawn
     for _ in range(MAX_BATCHES):
         with transaction.atomic():

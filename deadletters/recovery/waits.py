@@ -1,4 +1,8 @@
-"""Explain what a run is waiting for. The run's page, the API and the commands all show the result of `get_wait`."""
+"""Explain what a run is waiting for.
+
+`get_wait` describes the wait to the user. The dispatcher also relies on `get_observation` and `may_hide_failure` to
+decide whether a run may pass its canary phase.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -55,6 +59,7 @@ class Wait:
         until: When the wait ends at the latest, if that is known.
         count: The number of letters without an outcome. `letter_ids` are the oldest of them.
         next_send_at: When the run sends its next canary, or an extra letter if there is still no outcome.
+        connector: The connector whose import the run is waiting for.
         due_at: When the first of the letters that are delayed or retrying is due.
         error: The masked error of the first letter that is retrying.
     """
@@ -71,6 +76,7 @@ class Wait:
 
     @property
     def can_end(self) -> bool:
+        """True if an operator can end this wait, with `services.end_wait`."""
         return self.kind not in (
             WaitKind.RATE,
             WaitKind.SAME_CALL,
@@ -101,7 +107,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:
 
 
 def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
-    """Return a wait if the run has letters left to send, and recovery is paused for all that it could send."""
+    """Return a wait if the run has letters left to send, but a pause of recovery covers all the sendable ones."""
     pause = get_recovery_pauses().filter(value__in=[ALL_SOURCES, *(run.sources or ())]).first()
     if pause is None or not (run.has_gate or run.items.filter(state=ItemState.WAITING).exists()):
         return None
@@ -111,6 +117,7 @@ def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
 
 
 def _get_window_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
+    """Return the wait of a running run that has no gate, or whose gate is open."""
     counts = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
     if not run.has_gate and counts.get_stop_reason(run, plan):
@@ -133,7 +140,7 @@ def _get_start_wait(run: RecoveryRun, now: datetime) -> Wait | None:
 
 
 def _get_gate_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: datetime) -> Wait:
-    """A closed gate waits for outcomes only if it has no letter to send next."""
+    """Return the wait of a closed gate: for the error to clear, or for outcomes if it has no canary left to send."""
     next_send_at = gate.get_next_canary_time(run, plan, now)
     in_flight = _get_outcome_wait(run, plan, now)
     if in_flight and not next_send_at:
@@ -156,7 +163,11 @@ def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
 
 
 def may_hide_failure(run: RecoveryRun) -> bool:
-    """Return True if a canary that may not return is silent, or if such letters wait and none has had an outcome."""
+    """Return True if the canaries do not show whether the run's letters that may not return would succeed.
+
+    That is the case if such a letter was sent and is unconfirmed or has no outcome. It is also the case if such letters
+    are waiting and none of them has had an outcome.
+    """
     items = _get_items_that_may_not_return(run)
     has_no_outcome = Q(state__in=[ItemState.SENT, ItemState.TIMED_OUT]) & ~Q(reason=ItemReason.CLAIM_LOST)
     if items.filter(_IS_UNCONFIRMED | has_no_outcome).exists():
@@ -172,7 +183,10 @@ def _get_items_that_may_not_return(run: RecoveryRun) -> models.QuerySet[Recovery
 
 
 def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
-    """Return None once unconfirmed canaries have had time to fail again, and their connectors have checked for that.
+    """Return the wait during which a run watches its unconfirmed canaries, or None if there is no such wait.
+
+    An unconfirmed canary can only show a failure by coming back as a letter. The run therefore waits for
+    `observation_seconds`, and then until each connector that polls has imported up to that time.
 
     A canary that may not return is awaited until it times out, even if other letters have overtaken it.
     """
@@ -198,6 +212,7 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
 
 
 def _get_outcome_wait(run: RecoveryRun, plan: Plan, now: datetime, next_send_at: datetime | None = None) -> Wait | None:
+    """Return the wait for the run's items in flight, or None if there are none."""
     sent = run.items.filter(state=ItemState.SENT)
     totals = sent.aggregate(
         count=Count("*"), since=Min("sent_at"), until=Max("deadline_at"), due_at=Min("delayed_until")

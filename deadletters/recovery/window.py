@@ -1,12 +1,15 @@
 """Decide how many letters a run may have in flight.
 
-The window starts at the size of the canary and grows with each success, so a handler that is still broken gets few
-letters before the stop rule applies. A letter that was lost, for example with a killed worker, must not keep its place
-until it times out. But a lost letter looks like one whose consumer is slow or down. So a run with a full window sends
-single extra letters, at doubling intervals. If one gets an outcome, the letters that it overtook leave the window.
-A letter that is not due yet is not lost, so these intervals start when it is due.
+The window starts at the number of canaries and grows with each success, so a handler that is still broken gets few
+letters before the stop rule applies.
 
-A *build retry* judges its canaries differently from an operator's run. Nobody has chosen its letters, so some of them
+A letter that was lost, for example with a killed worker, must not fill a place in the window until it times out. But a
+lost letter looks the same as a letter whose consumer is slow or down. To tell them apart, a run with a full window
+sends single *extra* letters, after 30 seconds, 1 minute, 2 minutes and so on. If an extra letter gets an outcome, the
+consumer works. The overdue letters that were sent before it are then *overtaken*, and no longer fill the window. For a
+delayed letter, these times start when it is due.
+
+A build retry judges its canaries differently from an operator's run. Nobody has chosen its letters, so some of them
 may never succeed, and nobody is watching to start it again. It therefore replaces failed canaries until one succeeds,
 or until `MAX_BUILD_CANARIES` have failed. The plan's stop rule applies to the failures of the letters that follow.
 """
@@ -28,16 +31,17 @@ from queues.db import fetch_all
 from queues.store.controls import database_now
 
 OVERDUE_AFTER = timedelta(seconds=30)
-"""A letter that has had no outcome for this long allows the first extra letter, and can be overtaken."""
+"""A letter without an outcome is overdue after this time. The run may then send its first extra letter."""
 COUNT_CACHE_SECONDS = 1.0
 
 _SUCCEEDED = (ItemState.RECOVERED, ItemState.REDELIVERED)
 FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
 
-# One statement, because outcomes arrive without the run's lock. Between two, an item could move to a state that has
-# been counted already, and its place in the window would seem free.
+# The counts come from one statement, because outcomes arrive without the run's lock. Between two statements, an item
+# could move to a state that has been counted already, and its place in the window would seem free.
 #
-# Nearly all items are waiting or have succeeded. Counting them all would slow every step of a large run.
+# Nearly all items are waiting or have succeeded, and counting them all would slow every step of a large run. Those two
+# counts therefore have a LIMIT, above which the exact number changes no decision. `ItemCounts` describes each column.
 _COUNTS_SQL = """
 SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
   FROM (SELECT count(*) FILTER (WHERE state = 'sent' AND keeps_place) AS in_flight,
@@ -77,10 +81,11 @@ class ItemCounts:
             window and the stop rule depend on them.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
             The failed canaries of a build retry no longer count once the run has passed its canary.
-        lost: Items whose claim was lost. They have neither succeeded nor failed.
-        overtaken: Overdue items in flight, if an item that was sent later has an outcome.
+        lost: Items whose worker claimed the message and was then lost. They have neither succeeded nor failed.
+        overtaken: Overdue items in flight that were due before the latest item with an outcome was sent.
         extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
-        run_timestamp: The run's `dispatched_at` after our last step. It differs if another process has taken a step.
+        run_timestamp: The run's `dispatched_at` after this process's last step. If the run now has another value,
+            another process has taken a step, and these counts are stale.
     """
 
     waiting: int
@@ -115,6 +120,7 @@ class ItemCounts:
         return counts
 
     def _count_overdue(self, run: RecoveryRun, plan: Plan) -> None:
+        """Set `overtaken`, `extra` and `next_extra_at`, as the module docstring describes."""
         is_in_flight = Q(state=ItemState.SENT)
         if not plan.is_in_canary(run):
             is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
@@ -147,9 +153,10 @@ class ItemCounts:
         return StopReason.CLAIMS_LOST if self._keeps_losing_claims(run, plan) else None
 
     def _keeps_losing_claims(self, run: RecoveryRun, plan: Plan) -> bool:
-        """Return True if as many claims as the failure limit have been lost since the latest outcome.
+        """Return True if `plan.stop_failures` claims have been lost since the latest outcome.
 
-        One worker can take any number with it, so a letter that was sent after a loss must have been lost too.
+        A single lost worker can hold any number of claims, which is no reason to stop. So this also requires that a
+        letter which was sent after one of those losses was lost too.
         """
         if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
             return False
@@ -160,16 +167,21 @@ class ItemCounts:
         return bool(since) and not run.items.filter(state__in=[*_SUCCEEDED, *FAILED], ended_at__gt=since).exists()
 
     def is_current(self, run: RecoveryRun) -> bool:
+        """Return True if these cached counts are recent, and no other process has taken a step of the run since."""
         return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS
 
     def ends_canary(self, run: RecoveryRun, plan: Plan) -> bool:
-        """Return True if the run is in its canary, and has the outcomes by which to judge it."""
+        """Return True if the run is in its canary phase, and has enough outcomes to judge the canaries."""
         if _awaits_first_success(run, plan):
             return self.succeeded > 0
         return plan.is_in_canary(run) and (self.completed >= plan.canary or not (self.waiting or self.in_flight))
 
     def get_window(self, run: RecoveryRun, plan: Plan) -> int:
-        """Return the size of the window. Only a build retry gives a completed canary's place to another letter."""
+        """Return the size of the window.
+
+        In the canary phase, each completed canary shrinks the window, so that only `plan.canary` letters are tried. A
+        build retry keeps the full size, because it replaces failed canaries.
+        """
         if _awaits_first_success(run, plan):
             return plan.canary
         return plan.canary - self.completed if plan.is_in_canary(run) else plan.get_window(self.succeeded)
