@@ -29,6 +29,7 @@ from deadletters.lifecycle.transitions import cancel_recoveries
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
 from deadletters.recovery import duplicates, gate, patching, store, waits
+from deadletters.recovery.duplicates import CloseResult
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.snapshot import take_snapshot
@@ -216,21 +217,26 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
 
     store.withdraw_blocked_items(run.pk)
     counts = cache[run.pk] = ItemCounts.load(run, plan)
-    ends_canary = counts.ends_canary(run, plan)
     # Close duplicates after counting. Otherwise a success could arrive in between, and the run could end while the
     # duplicates of that success are still open.
-    if (plan.duplicates == Duplicates.NEWEST or run.is_automatic) and (closed := duplicates.close_older(run)) != 0:
-        return bool(closed)
+    if plan.duplicates == Duplicates.NEWEST or run.is_automatic:
+        close_result = duplicates.close_older(run)
+        if close_result is not CloseResult.NOTHING_TO_CLOSE:
+            return close_result is CloseResult.BATCH_PROCESSED
 
     if run.has_gate:
         return _step_open_gate(run, plan, counts)
+    return _step_without_gate(run, plan, counts)
+
+
+def _step_without_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     if reason := counts.get_stop_reason(run, plan):
         store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
         return True
     if not counts.waiting:
         return _finish_run(run, counts)
-    if ends_canary:
+    if counts.ends_canary(run, plan):
         if not _finish_observation(run, plan):
             return False
         end_canary(run)

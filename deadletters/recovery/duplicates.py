@@ -5,6 +5,7 @@ stay open unless the newest succeeds. The caller of each function has locked the
 """
 
 from collections import defaultdict
+from enum import Enum, auto
 from uuid import UUID
 
 from deadletters.audit import log
@@ -86,6 +87,14 @@ RETURNING i.dead_letter_id, i.reason
 """  # noqa: S608 - built from constants
 
 
+class CloseResult(Enum):
+    """The result of `close_older`."""
+
+    NOTHING_TO_CLOSE = auto()
+    BATCH_PROCESSED = auto()
+    GROUP_LOCKED = auto()  # Nothing was closed, and the run has to try again.
+
+
 def skip_older(run: RecoveryRun, plan: Plan) -> None:
     """Leave one item of each call waiting."""
     execute(_SKIP_OLDER_SQL, {"run": run.pk, "include_held": plan.include_held, "confirmed_at": run.confirmed_at})
@@ -96,18 +105,16 @@ def skip_older_periodic(run: RecoveryRun) -> None:
     execute(_SKIP_OLDER_PERIODIC_SQL, [run.pk])
 
 
-def close_older(run: RecoveryRun) -> int | None:
-    """Give up a batch of the letters whose call has succeeded, except those that are held or have changed.
-
-    Returns the size of the batch, or None if the run has to try again.
-    """
+def close_older(run: RecoveryRun) -> CloseResult:
+    """Give up a batch of the letters whose call has succeeded, except those that are held or have changed."""
     has_duplicates = run.items.filter(state=ItemState.SKIPPED, reason=Decision.DUPLICATE).exists()
-    if not (rows := fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE]) if has_duplicates else []):
-        return 0
+    rows = fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE]) if has_duplicates else []
+    if not rows:
+        return CloseResult.NOTHING_TO_CLOSE
     item_ids = [item_id for item_id, _, _ in rows]
     newest_ids = {letter_id: newest_id for _, letter_id, newest_id in rows}
     if not store.lock_groups(item_ids):
-        return None
+        return CloseResult.GROUP_LOCKED
     with statement_timeout(LOCK_TIMEOUT_SECONDS):
         list(DeadLetter.objects.filter(pk__in=newest_ids).locked().values_list("pk"))
 
@@ -134,7 +141,7 @@ def close_older(run: RecoveryRun) -> int | None:
         given_up = DeadLetter.objects.filter(pk__in=apply_event(letter_ids, Event.GIVE_UP))
         given_up.update(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED, duplicate_of=newest_id)
     log.record_many(entries, actor=log.Actor(name=run.actor, id=run.actor_id), action="close_duplicate")
-    return len(rows)
+    return CloseResult.BATCH_PROCESSED
 
 
 def _have_same_names(first: str, second: str) -> bool:

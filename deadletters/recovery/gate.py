@@ -48,6 +48,7 @@ from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.recovery import RANDOM_ORDER
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import duplicates, snapshot, store
+from deadletters.recovery.duplicates import CloseResult
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import FAILED, ItemCounts
@@ -191,8 +192,9 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     # between is then seen both as sent and as ended. In the other order, it could be missed, and the run would finish.
     has_sent_items = run.items.filter(state=ItemState.SENT).exists()
     store.withdraw_blocked_items(run.pk)
-    if (closed := duplicates.close_older(run)) != 0:
-        return bool(closed)
+    close_result = duplicates.close_older(run)
+    if close_result is not CloseResult.NOTHING_TO_CLOSE:
+        return close_result is CloseResult.BATCH_PROCESSED
     if release_skipped(run):
         return True
     if _has_succeeded(run, now):
