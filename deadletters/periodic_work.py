@@ -165,8 +165,9 @@ def apply_subject_rules() -> bool:
 
 def apply_changes() -> bool:
     """Apply changed policies and holds, and process "Retry now" requests. Return True if work remains."""
-    has_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
-    return scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True).has_more or has_updates
+    has_more_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
+    result = scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True)
+    return result.has_more or has_more_updates
 
 
 def recover_due_letters() -> bool:

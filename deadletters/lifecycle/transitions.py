@@ -80,8 +80,12 @@ class Cancellation:
 
     def as_json(self) -> dict[str, int]:
         """Return the counts for an audit entry or a command's output, or nothing if no letter was recovering."""
-        counts = {"withdrawn": len(self.withdrawn), "too_late": len(self.too_late)} if self else {}
-        return {**counts, "has_more": True} if self.has_more else counts
+        counts: dict[str, int] = {}
+        if self:
+            counts = {"withdrawn": len(self.withdrawn), "too_late": len(self.too_late)}
+        if self.has_more:
+            counts["has_more"] = True
+        return counts
 
     def describe(self) -> str:
         """Return translated sentences with the counts, or "" if no letter was recovering."""
@@ -116,14 +120,15 @@ def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False)
     # Letters that an earlier call was too late for sort last, so that repeating the call reaches new letters.
     is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)
     ordered = recovering.alias(is_cancelled=is_cancelled).order_by("is_cancelled")
-    found = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
-    letter_ids = found[:MAX_CANCELLED]
+    candidate_ids = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
+    letter_ids = candidate_ids[:MAX_CANCELLED]
     chosen = recovering.filter(pk__in=letter_ids).order_by("pk")
     locked = list(chosen.select_for_update(skip_locked=skip_locked).values_list("pk", flat=True))
     withdrawn: frozenset[UUID] = frozenset()
     for start in range(0, len(locked), CANCEL_BATCH_ROWS):
-        withdrawn |= withdraw_cancelled(apply_event(locked[start : start + CANCEL_BATCH_ROWS], Event.CANCEL))
-    return Cancellation(withdrawn, frozenset(letter_ids) - withdrawn, has_more=len(found) > MAX_CANCELLED)
+        cancelled_ids = apply_event(locked[start : start + CANCEL_BATCH_ROWS], Event.CANCEL)
+        withdrawn |= withdraw_cancelled(cancelled_ids)
+    return Cancellation(withdrawn, frozenset(letter_ids) - withdrawn, has_more=len(candidate_ids) > MAX_CANCELLED)
 
 
 def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
@@ -177,8 +182,8 @@ def is_call_in_run(dead_letter_id: UUID) -> bool:
         return False
     items = RecoveryItem.objects.filter(call_id=call_id).exclude(dead_letter_id=dead_letter_id)
     # If another transaction holds the lock, it may be sending one of the waiting items and not have committed yet.
-    may_be_next = not lock_calls() and items.filter(state=ItemState.WAITING, run__state=RunState.RUNNING).exists()
-    return may_be_next or items.filter(state=ItemState.SENT).exists()
+    may_be_sending = not lock_calls() and items.filter(state=ItemState.WAITING, run__state=RunState.RUNNING).exists()
+    return may_be_sending or items.filter(state=ItemState.SENT).exists()
 
 
 def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:

@@ -73,10 +73,13 @@ def dispatch_runs(seconds: float) -> bool:
 
 def _may_have_work(idle: list[RecoveryRun]) -> Q:
     """Match the runs that are worth a step, given the runs that have already turned out to be `idle`."""
-    is_other = ~Q(pk__in=[run.pk for run in idle])
-    if sum(run.waiting_since is not None for run in idle) < MAX_IDLE_GATES:
-        return is_other
-    return is_other & (Q(waiting_since=None) | ~Q(stop_reason="") | gate.HAS_CANARY_WORK)
+    is_not_idle = ~Q(pk__in=[run.pk for run in idle])
+    idle_gates = [run for run in idle if run.waiting_since is not None]
+    if len(idle_gates) < MAX_IDLE_GATES:
+        return is_not_idle
+    has_no_closed_gate = Q(waiting_since=None)
+    is_stopping = ~Q(stop_reason="")
+    return is_not_idle & (has_no_closed_gate | is_stopping | gate.HAS_CANARY_WORK)
 
 
 def dispatch_run(run_id: UUID) -> None:
@@ -103,13 +106,15 @@ def _dispatch_next(idle: list[RecoveryRun], cache: CountCache) -> bool:
     )
     if run is None:
         return False
-    now, failing_since = database_now(), None
+    now = database_now()
+    failing_since = None
     try:
         with transaction.atomic():
             progressed = _step(run, cache)
     except Exception as error:  # One broken run must not stop the others. The next task retries it.
         log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error))
-        failing_since, progressed = run.failing_since or now, False
+        failing_since = run.failing_since or now
+        progressed = False
         if now - failing_since >= MAX_FAILING_TIME and not run.stop_reason:
             store.set_stop_reason(run.pk, StopReason.DISPATCH_FAILED, error=type(error).__name__)
             progressed = True  # The next step ends the run.
@@ -129,7 +134,7 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     if run.state == RunState.PREPARING:
         take_snapshot(run)
         return True
-    if not (plan := _get_plan(run)):
+    if not (plan := _load_plan_or_stop(run)):
         return True  # The plan is invalid, so the run now has a stop reason. The next step ends it.
     if run.state == RunState.READY:
         _start(run, plan)
@@ -151,16 +156,16 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
 
 def continue_stopping(run: RecoveryRun) -> None:
     """Skip a batch of the items of a locked run that has a stop reason, and end the run once none are left."""
-    has_more = _withdraw_scheduled(run)
+    has_more = _withdraw_awaiting_eta(run)
     store.withdraw_blocked_items(run.pk)
     has_more |= store.skip_waiting_items(run.pk) == store.SKIP_BATCH_SIZE
     if run.has_gate:
-        has_more |= gate.let_go(run) == store.SKIP_BATCH_SIZE
+        has_more |= gate.release_or_hold_letters(run) == store.SKIP_BATCH_SIZE
     if not has_more:
         store.end_run(run.pk, RunState.STOPPED)
 
 
-def _get_plan(run: RecoveryRun) -> Plan | None:
+def _load_plan_or_stop(run: RecoveryRun) -> Plan | None:
     """Return a run's plan. If the plan or the run's patch is invalid, give the run a stop reason and return None."""
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
         try:
@@ -197,7 +202,7 @@ def _may_automate(run: RecoveryRun) -> bool:
     return False
 
 
-def _withdraw_scheduled(run: RecoveryRun) -> bool:
+def _withdraw_awaiting_eta(run: RecoveryRun) -> bool:
     """Withdraw a batch of the recoveries of a stopping run that wait for their ETA. Return True if more remain."""
     items = store.get_scheduled_items(run).filter(delayed_until__gt=Now())
     letters = runs.select_recovering(run).filter(current_item_id__in=items.values("pk"))
@@ -302,13 +307,11 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
         return False
     # An identical call whose outcome is unknown may still be running. Most runs skip the items that would repeat it.
     # In a policy's run, those items wait instead.
-    if (
-        not run.is_by_policy
-        and plan.duplicates != Duplicates.CONCURRENT
-        and (skipped := store.skip_unconfirmed_calls(run))
-    ):
-        counts.waiting -= skipped
-        return True
+    if not run.is_by_policy and plan.duplicates != Duplicates.CONCURRENT:
+        skipped = store.skip_unconfirmed_calls(run)
+        if skipped:
+            counts.waiting -= skipped
+            return True
     send_items = patching.send_items if run.patch else store.send_items
     sent_by_source, skipped = send_items(run, plan, limit)
     sent = sum(sent_by_source.values())

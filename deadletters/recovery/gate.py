@@ -62,7 +62,7 @@ log = get_logger(__name__)
 ACTOR = Actor(name="schedule")
 MAX_CANDIDATES = 20
 """The most items that one step tries as its canary. It tries the next if a letter has been held or changed."""
-MAX_ADVANCED = 5_000
+MAX_BACKOFFS_ENDED = 5_000
 """The most letters whose backoff one success ends. Any others wait until their backoff ends."""
 MAX_OTHER_OUTCOMES = 1_000
 """How many of the latest outcomes of all runs are searched for a success in the gate's group."""
@@ -71,14 +71,15 @@ _IS_AT_GATE = Q(next_recovery_at=F("due_since") + MAX_WAIT)
 """Matches the letters that wait in a policy's run. No column stores that fact: `add_letters` sets these two times."""
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
 """Matches the letters of tasks that beat has sent."""
-_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk"), sends_left__isnull=False)
-HAS_CANARY_WORK = Q(
-    Exists(_ITEMS.filter(state=ItemState.WAITING)), Q(next_canary_at=None) | Q(next_canary_at__lte=Now())
-) | Q(
-    Exists(
-        _ITEMS.filter(sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED])
+_UNRELEASED_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk"), sends_left__isnull=False)
+_HAS_WAITING_ITEM = Exists(_UNRELEASED_ITEMS.filter(state=ItemState.WAITING))
+_IS_CANARY_DUE = Q(next_canary_at=None) | Q(next_canary_at__lte=Now())
+_HAS_DELIVERED_CANARY = Exists(
+    _UNRELEASED_ITEMS.filter(
+        sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED]
     )
 )
+HAS_CANARY_WORK = Q(_HAS_WAITING_ITEM, _IS_CANARY_DUE) | Q(_HAS_DELIVERED_CANARY)
 """Matches the runs whose closed gate has a canary due, or may open because a canary is recovered or unconfirmed."""
 
 
@@ -91,9 +92,11 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
     """
     snapshot.add_letters(run, {letter_id: row.sends_left or 0 for letter_id, row in decisions.items()})
     now = database_now()
-    restarts_at = now if run.state == RunState.PAUSED else run.interrupted_at
-    restarts = (Value(at, DateTimeField()) for at in (restarts_at, get_resume_time(run.only_source)))
-    due_since = Greatest(Coalesce("due_since", Value(now)), *restarts)
+    interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
+    resumed_at = get_resume_time(run.only_source)
+    due_since = Greatest(  # PostgreSQL's GREATEST ignores NULL.
+        Coalesce("due_since", Value(now)), Value(interrupted_at, DateTimeField()), Value(resumed_at, DateTimeField())
+    )
     letters = DeadLetter.objects.filter(pk__in=decisions)
     letters.update(due_since=due_since, next_recovery_at=due_since + MAX_WAIT)
     if letters.filter(_IS_PERIODIC).exists():
@@ -106,7 +109,7 @@ def release_skipped(run: RecoveryRun) -> bool:
     return bool(_release_letters(run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)))
 
 
-def let_go(run: RecoveryRun) -> int:
+def release_or_hold_letters(run: RecoveryRun) -> int:
     """Release a batch of the letters of a run that is ending, and return their number.
 
     If a user has stopped the run, hold the letters instead. Otherwise the scheduler would start another run for them.
@@ -166,8 +169,8 @@ def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     if plan.stop_failures and counts.failed >= plan.stop_failures:
         outcomes = run.items.filter(sends_left__isnull=False, sent_at__gte=run.opened_at)
         outcomes = outcomes.exclude(state__in=[ItemState.WAITING, ItemState.SENT, ItemState.SKIPPED])
-        size = round(plan.stop_failures / plan.stop_share)
-        latest = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:size])
+        sample_size = round(plan.stop_failures / plan.stop_share)
+        latest = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:sample_size])
         if sum(state in (*FAILED, ItemState.TIMED_OUT) for state in latest) >= plan.stop_failures:
             return True
     if counts.in_flight:
@@ -201,9 +204,14 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
         _open(run, now)
         return True
     if not _has_letters_to_send(run):
-        return not has_sent_items and _finish(run)
-    is_time = now >= (run.next_canary_at or now)
-    return is_time and run.items.filter(state=ItemState.WAITING).exists() and _send_canary(run, plan, now)
+        if has_sent_items:
+            return False
+        return _finish(run)
+    if run.next_canary_at and now < run.next_canary_at:
+        return False
+    if not run.items.filter(state=ItemState.WAITING).exists():
+        return False
+    return _send_canary(run, plan, now)
 
 
 def _has_letters_to_send(run: RecoveryRun) -> bool:
@@ -213,11 +221,12 @@ def _has_letters_to_send(run: RecoveryRun) -> bool:
 
 def _finish(run: RecoveryRun) -> bool:
     """End a run that has nothing left to send, or release a batch of its letters first. Return False to wait."""
-    if let_go(run):
+    if release_or_hold_letters(run):
         return True
     if run.items.filter(state=ItemState.SKIPPED, sends_left__isnull=False).exists():
         return False  # A skipped item has not been released yet, because its letter is locked.
-    if _get_unconfirmed_canaries(run).filter(~_has_returned()).exists() and not _is_overdue(run):
+    silent_canaries = _get_unconfirmed_canaries(run).filter(~_has_returned())
+    if silent_canaries.exists() and not _have_canary_deadlines_passed(run):
         return False  # If an unconfirmed canary comes back as a letter, this run must try it again.
     if _awaits_duplicates(run):
         return False
@@ -240,7 +249,7 @@ def _awaits_duplicates(run: RecoveryRun) -> bool:
     return delayed.filter(first_dead_lettered_at__lte=sent_at, next_recovery_at__lte=sent_at + MAX_WAIT).exists()
 
 
-def _is_overdue(run: RecoveryRun) -> bool:
+def _have_canary_deadlines_passed(run: RecoveryRun) -> bool:
     """Return True if no canary has a deadline in the future."""
     return not run.get_canaries().filter(deadline_at__gt=Now()).exists()
 
@@ -254,14 +263,16 @@ def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
     if run.get_canaries().filter(state=ItemState.RECOVERED).exists() or _has_other_success(run):
         return True
     canaries = _get_unconfirmed_canaries(run)
-    return canaries.exists() and (run.only_source == OUTBOX or _has_stayed_away(canaries, run.only_source, now))
+    if not canaries.exists():
+        return False
+    return run.only_source == OUTBOX or _has_passed_observation(canaries, run.only_source, now)
 
 
 def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
     return run.get_canaries().filter(state=ItemState.REDELIVERED)
 
 
-def _has_stayed_away(canaries: QuerySet[RecoveryItem], source: str, now: datetime) -> bool:
+def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: datetime) -> bool:
     """Return True if an unconfirmed canary has not failed again within `observation_seconds`.
 
     A connector that polls sees a failure only when it imports. For such a source, the time is measured up to when the
@@ -328,7 +339,7 @@ def _open(run: RecoveryRun, now: datetime) -> None:
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
     delayed = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
     delayed = delayed.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
-    letter_ids = list(delayed.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_ADVANCED])
+    letter_ids = list(delayed.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_BACKOFFS_ENDED])
     apply_policies(letter_ids)
     decisions = decide(letter_ids, now=now)
     run.refresh_from_db()
@@ -359,9 +370,10 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     # The first canary is the oldest letter, which keeps the run in order if the error has already cleared. Later
     # canaries are chosen at random among the letters with the most sends left. Letters that can never succeed are
     # often adjacent, and trying them in order would keep the gate closed.
-    items = (
-        items.order_by("-sends_left", RANDOM_ORDER) if run.canary_count else items.order_by("-is_canary", "position")
-    )
+    if run.canary_count == 0:
+        items = items.order_by("-is_canary", "position")
+    else:
+        items = items.order_by("-sends_left", RANDOM_ORDER)
     candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
     if not candidates:
         # The search may have read every item, so do not repeat it before the next interval.

@@ -123,15 +123,15 @@ def resume(
     pauses = get_recovery_pauses().filter(value__in=values)
     if seen_at:
         pauses = pauses.filter(paused_at__lte=seen_at)
-    kept = [] if force else list(pauses.exclude(paused_by=actor.name))
-    if kept:
+    other_users_pauses = [] if force else list(pauses.exclude(paused_by=actor.name))
+    if other_users_pauses:
         pauses = pauses.filter(paused_by=actor.name)
     if ended := set(pauses.values_list("value", flat=True)):
         pauses.update(until=Now())
         log.record(actor=actor, action="resume_recovery", after={"sources": _describe_for_audit(ended)}, reason=reason)
         wakeups.wake_scheduler()
         wakeups.wake_dispatcher()
-        if kept:
+        if other_users_pauses:
             message = _("Ended your pause.")
         else:
             message = _("Ended the pause of recovery for %(sources)s.") % {"sources": describe(ended)}
@@ -141,8 +141,10 @@ def resume(
         message += " " + _("Recovery is still paused for %(sources)s.") % {"sources": describe(remaining)}
     elif not ended:
         message += " " + _("Recovery is not paused.")
-    if kept:
-        message += " " + _("Use force to end the pause that %(users)s made.") % {"users": name_authors(kept)}
+    if other_users_pauses:
+        message += " " + _("Use force to end the pause that %(users)s made.") % {
+            "users": name_authors(other_users_pauses)
+        }
     return Result(is_changed=bool(ended), message=message)
 
 
@@ -158,13 +160,16 @@ def _describe_for_audit(values: Collection[str]) -> str:
 def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
     """Check the permission. Return the actor, and the `SourcePause.value` of each source to pause or resume."""
     if not names:
-        own = set(get_allowed_sources(user, permissions.RECOVER).names or ()) - {ALL_SOURCES}
-        return authorize(user, permissions.RECOVER, sources=own or None), own or {ALL_SOURCES}
+        allowed = set(get_allowed_sources(user, permissions.RECOVER).names or ()) - {ALL_SOURCES}
+        actor = authorize(user, permissions.RECOVER, sources=allowed or None)
+        return actor, allowed or {ALL_SOURCES}
     tables = {get_source_table(name) or "" for name in names}
     actor = authorize(user, permissions.RECOVER, sources=tables)
     if "" in tables or any(table != make_storable(table) for table in tables):
         raise field_error("sources", _("must each name one source"))
-    return actor, tables | {BROKER} if INBOX in tables else tables  # A broker's letter is recovered into the inbox.
+    if INBOX in tables:  # A broker's letter is recovered into the inbox.
+        return actor, tables | {BROKER}
+    return actor, tables
 
 
 def take_back_queued(sources: Collection[str] = (ALL_SOURCES,)) -> TakenBack:

@@ -87,12 +87,13 @@ def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
     """
     decisions = decide(letter_ids, now=now)
     due = {letter_id: row for letter_id, row in decisions.items() if row.is_due(now)}
-    apply_policies(list(decisions.keys() - due.keys()), reschedule=False)
+    other_ids = list(decisions.keys() - due.keys())
+    apply_policies(other_ids, reschedule=False)
     if requested := [letter_id for letter_id, row in decisions.items() if row.is_requested]:
         _start_requested_run(requested, now)
-    for (group_id, source), of_group in _split_by_group(due).items():
-        if run := _lock_run(group_id, source, now):
-            gate.add_letters(run, of_group)
+    for (group_id, source), group_decisions in _split_by_group(due).items():
+        if run := _lock_or_start_run(group_id, source, now):
+            gate.add_letters(run, group_decisions)
     # Postpone any letter that is still due. Otherwise every batch would start with it, and starve later letters.
     DeadLetter.objects.filter(pk__in=letter_ids, next_recovery_at__lte=now).update(next_recovery_at=now + RECHECK_DELAY)
 
@@ -109,7 +110,7 @@ def _split_by_group(decisions: Mapping[UUID, LetterDecision]) -> dict[tuple[UUID
     return by_group
 
 
-def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
+def _lock_or_start_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
     """Lock and return the policy's run for a group and source. Start a run if the last one has ended.
 
     Return None if another transaction has locked the run, or if the run is stopping.
@@ -123,7 +124,9 @@ def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
             raise
         return None
     if latest and not latest.has_ended:
-        return None if latest.stop_reason else latest
+        if latest.stop_reason:
+            return None
+        return latest
 
     scope = Matching(filters=LetterFilter(group=str(group_id), source=get_filter_value(source)))
     run_id = services.start_automatic(kind=RunKind.SCHEDULE, scope=scope, plan=Plan(), by=gate.ACTOR, group_id=group_id)
@@ -137,8 +140,8 @@ def _lock_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun | None:
         has_gate=True,
         has_passed_canary=True,
         waiting_since=now,
-        next_canary_at=latest and latest.next_canary_at,
-        opened_at=latest and latest.opened_at,
+        next_canary_at=latest.next_canary_at if latest else None,
+        opened_at=latest.opened_at if latest else None,
     )
     log.info("scheduled_run_started", run_id=str(run_id), group_id=str(group_id), source=source)
     return RecoveryRun.objects.get(pk=run_id)

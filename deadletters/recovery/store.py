@@ -192,7 +192,9 @@ def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
         busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
         items = items.exclude(stream_id__in=busy_streams)
     if plan.duplicates != Duplicates.CONCURRENT:
-        params = [None if run.is_by_policy else run.pk, run.pk]
+        # The first parameter is for `_UNKNOWN_IN_RUN_SQL`. NULL matches no item, which exempts a policy's run.
+        own_run_id = None if run.is_by_policy else run.pk
+        params = [own_run_id, run.pk]
         items = items.filter(RawSQL(_IS_CALL_FREE_SQL, params, BooleanField()))  # noqa: S611 - a constant
     return items
 
@@ -222,8 +224,10 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
                 wake_dispatcher_after(LOCKED_RETRY_SECONDS)
                 break
             first_items.setdefault(call_id, item_id)
+        elif keeps_order and stream_id:
+            first_items.setdefault(stream_id, item_id)
         else:
-            first_items.setdefault(stream_id if keeps_order and stream_id else item_id, item_id)
+            first_items.setdefault(item_id, item_id)
     return list(first_items.values())
 
 

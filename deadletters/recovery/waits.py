@@ -224,16 +224,24 @@ def _get_outcome_wait(run: RecoveryRun, plan: Plan, now: datetime, next_send_at:
     retrying = list(
         sent.filter(is_retrying=True).order_by("delayed_until").values_list("dead_letter_id", flat=True)[:1]
     )
-    if pauses.get_active(now).exists() and any(
-        model._default_manager.filter(pauses.is_paused(source, now), dead_letter_id__in=letter_ids).exists()
-        for source, model in MODELS.items()
-    ):
+    if _is_any_in_paused_queue(letter_ids, now):
         kind = WaitKind.PAUSED_QUEUE
     elif retrying:
         kind = WaitKind.RETRY
     elif not sent.exclude(delayed_until__gt=now).exists():
         kind = WaitKind.DELAY
+    elif plan.is_in_canary(run):
+        kind = WaitKind.CANARY
     else:
-        kind = WaitKind.CANARY if plan.is_in_canary(run) else WaitKind.OUTCOMES
+        kind = WaitKind.OUTCOMES
     error = next(iter(runs.get_retry_errors(retrying).values()), "")
     return Wait(kind=kind, letter_ids=letter_ids, error=error, next_send_at=next_send_at, **totals)
+
+
+def _is_any_in_paused_queue(letter_ids: Sequence[UUID], now: datetime) -> bool:
+    if not pauses.get_active(now).exists():
+        return False
+    return any(
+        model._default_manager.filter(pauses.is_paused(source, now), dead_letter_id__in=letter_ids).exists()
+        for source, model in MODELS.items()
+    )

@@ -126,18 +126,23 @@ class ItemCounts:
             is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
         now = database_now()
         in_flight = run.items.filter(is_in_flight).annotate(due_at=Coalesce("delayed_until", "sent_at"))
-        oldest = in_flight.aggregate(at=Min("due_at"))["at"]
-        if oldest and oldest <= now - OVERDUE_AFTER:
-            answered = run.items.filter(state__in=[*_SUCCEEDED, *FAILED]).aggregate(at=Max("sent_at"))["at"]
-            is_overtaken = Q(due_at__lt=min(answered or oldest, now - OVERDUE_AFTER))
+        oldest_due_at = in_flight.aggregate(at=Min("due_at"))["at"]
+        overdue_cutoff = now - OVERDUE_AFTER
+        if oldest_due_at and oldest_due_at <= overdue_cutoff:
+            with_outcome = run.items.filter(state__in=[*_SUCCEEDED, *FAILED])
+            last_sent_at = with_outcome.aggregate(at=Max("sent_at"))["at"]
+            # If no item has an outcome, nothing is overtaken, because no item is due before `oldest_due_at`.
+            is_overtaken = Q(due_at__lt=min(last_sent_at or oldest_due_at, overdue_cutoff))
             row = in_flight.aggregate(
                 overtaken=Count("pk", filter=is_overtaken), at=Min("due_at", filter=~is_overtaken)
             )
-            self.overtaken, oldest = row["overtaken"], row["at"]
-        if oldest:
-            periods = (now - oldest) / OVERDUE_AFTER
+            self.overtaken = row["overtaken"]
+            oldest_due_at = row["at"]  # Only the items that are not overtaken allow extra letters.
+        if oldest_due_at:
+            periods = (now - oldest_due_at) / OVERDUE_AFTER
+            # One extra letter is allowed after 1 period, two after 2 periods, three after 4, and so on.
             self.extra = int(math.log2(periods)) + 1 if periods >= 1 else 0
-            self.next_extra_at = oldest + OVERDUE_AFTER * 2**self.extra
+            self.next_extra_at = oldest_due_at + OVERDUE_AFTER * 2**self.extra
 
     @property
     def completed(self) -> int:
@@ -162,9 +167,13 @@ class ItemCounts:
             return False
         lost = run.items.filter(state=ItemState.TIMED_OUT, reason=ItemReason.CLAIM_LOST)
         last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
-        at_limit = lost.order_by("-ended_at").values("ended_at")[plan.stop_failures - 1 : plan.stop_failures]
-        since = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=at_limit).aggregate(at=Max("ended_at"))["at"]
-        return bool(since) and not run.items.filter(state__in=[*_SUCCEEDED, *FAILED], ended_at__gt=since).exists()
+        # The Nth most recent loss, where N is `stop_failures`.
+        nth_lost_at = lost.order_by("-ended_at").values("ended_at")[plan.stop_failures - 1 : plan.stop_failures]
+        earlier_losses = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=nth_lost_at)
+        losing_since = earlier_losses.aggregate(at=Max("ended_at"))["at"]
+        if losing_since is None:
+            return False
+        return not run.items.filter(state__in=[*_SUCCEEDED, *FAILED], ended_at__gt=losing_since).exists()
 
     def is_current(self, run: RecoveryRun) -> bool:
         """Return True if these cached counts are recent, and no other process has taken a step of the run since."""
@@ -174,7 +183,10 @@ class ItemCounts:
         """Return True if the run is in its canary phase, and has enough outcomes to judge the canaries."""
         if _awaits_first_success(run, plan):
             return self.succeeded > 0
-        return plan.is_in_canary(run) and (self.completed >= plan.canary or not (self.waiting or self.in_flight))
+        if not plan.is_in_canary(run):
+            return False
+        has_items_left = bool(self.waiting or self.in_flight)
+        return self.completed >= plan.canary or not has_items_left
 
     def get_window(self, run: RecoveryRun, plan: Plan) -> int:
         """Return the size of the window.
@@ -184,7 +196,9 @@ class ItemCounts:
         """
         if _awaits_first_success(run, plan):
             return plan.canary
-        return plan.canary - self.completed if plan.is_in_canary(run) else plan.get_window(self.succeeded)
+        if plan.is_in_canary(run):
+            return plan.canary - self.completed
+        return plan.get_window(self.succeeded)
 
     def get_capacity(self, run: RecoveryRun, plan: Plan) -> int:
         """Return how many more items may be sent. The plan's in-flight limit also counts extra and overtaken items."""
