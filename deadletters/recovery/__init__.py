@@ -20,8 +20,8 @@ Terms:
 - A *build retry* is a run that retries the letters of one group after a deploy or a rollback.
 - An item is *in flight* from when it is sent until it has an *outcome*, such as recovered or failed again. It is
   *unconfirmed* (`ItemState.REDELIVERED`) if its message was delivered to a consumer that does not report results.
-- A *canary* is a letter that is sent as a trial, before the others. A run is *in its canary* until it has passed that
-  trial.
+- A *canary* is a letter that is sent as a trial, before the others. A run is in its *canary phase*
+  (`Plan.is_in_canary`) until it has passed that trial.
 - The *gate* is the circuit breaker of a policy's run. A closed gate sends one canary a minute. A success opens it.
 - The *window* is the number of items that a run may have in flight. It grows with each success.
 - The *stop rule* is the plan's limit on failures (`stop_failures` and `stop_share`). It stops a run, or closes a gate.

@@ -368,7 +368,7 @@ def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
         return False
     items = _select_candidates(run, plan, now)
     # The first canary is the oldest letter, which keeps the run in order if the error has already cleared. Later
-    # canaries are chosen at random among the letters with the most sends left. Letters that can never succeed are
+    # canaries come from the letters with the most sends left, shuffled. Letters that can never succeed are
     # often adjacent, and trying them in order would keep the gate closed.
     if run.canary_count == 0:
         items = items.order_by("-is_canary", "position")
