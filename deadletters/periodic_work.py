@@ -166,14 +166,14 @@ def apply_subject_rules() -> bool:
 def apply_changes() -> bool:
     """Apply changed policies and holds, and process "Retry now" requests. Return True if work remains."""
     has_more_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
-    result = scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True)
+    result = scheduler.scan_due_letters(seconds=conf().drain_seconds / 2, requested_only=True)
     return result.has_more or has_more_updates
 
 
 def recover_due_letters() -> bool:
     """Recover the letters that are due under the current policies and holds. Return True if more are due."""
     apply.process_updates(seconds=conf().drain_seconds / 2)
-    return scheduler.recover_due(seconds=conf().drain_seconds / 2).has_more
+    return scheduler.scan_due_letters(seconds=conf().drain_seconds / 2).has_more
 
 
 def advance_runs() -> bool:

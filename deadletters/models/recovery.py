@@ -411,8 +411,8 @@ class RecoveryItem(models.Model):
         position: The order in which the items are sent, after the canaries.
         call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
         is_canary: The letter is one of those that a run without a gate tries first.
-        sends_left: What remained of the policy's limit when the letter last fell due. It only orders the canaries.
-            None if the run has no gate, or has let the letter go.
+        sends_left: What remained of the policy's limit when the letter last fell due. Canaries with more go first.
+            None if the run has no gate, or has released the letter to the scheduler; see `recovery.gate`.
         reason: An `ItemReason`, or the `Decision` that rejected the letter. `reason_params` has the label's parameters.
         delayed_until: When the message is due, if it has an ETA, its handler raised `Delay`, or it is retrying.
         is_retrying: An attempt has failed since the item was sent, and was not the last.

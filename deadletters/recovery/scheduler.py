@@ -52,7 +52,7 @@ class ScanResult:
     has_more: bool
 
 
-def recover_due(*, seconds: float, requested_only: bool = False) -> ScanResult:
+def scan_due_letters(*, seconds: float, requested_only: bool = False) -> ScanResult:
     """Process due letters until none are left or about `seconds` have passed.
 
     With `requested_only`, only the letters for which an operator has chosen "Retry now" are processed.

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter, ItemState, Occurrence, RecoveryItem, RecoveryRun
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.scheduler import recover_due
+from deadletters.recovery.scheduler import scan_due_letters
 from deadletters.triage.groups import refingerprint
 from tests.bench.growth import use_database
 from tests.bench.harness import Bench, Sample, execute, timed
@@ -61,7 +61,7 @@ def seed(count: int) -> None:
         create(next_recovery_at=now + timedelta(hours=2), recovery_attempts=7)
         create(next_recovery_at=now)
     refingerprint.update_groups()
-    recover_due(seconds=TIMEOUT_SECONDS)
+    scan_due_letters(seconds=TIMEOUT_SECONDS)
 
     copies = max(count // (3 * GROUPS) - 1, 0)
     copy_rows(DeadLetter, copies, {"source_id": COPY_ID})
@@ -91,7 +91,7 @@ def measure_scan() -> Sample:
     sent_before = sent.count()
 
     def scan() -> None:
-        assert recover_due(seconds=TIMEOUT_SECONDS).scanned == DUE_LETTERS
+        assert scan_due_letters(seconds=TIMEOUT_SECONDS).scanned == DUE_LETTERS
         dispatch_runs(TIMEOUT_SECONDS)
 
     seconds = timed(scan)

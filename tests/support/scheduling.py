@@ -31,7 +31,7 @@ def create_due_letter(**fields: Any) -> DeadLetter:
 
 
 def scan() -> int:
-    return scheduler.recover_due(seconds=AMPLE_SECONDS).scanned
+    return scheduler.scan_due_letters(seconds=AMPLE_SECONDS).scanned
 
 
 def scheduled_letter_ids() -> list[set[Any]]:

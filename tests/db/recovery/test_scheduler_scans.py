@@ -57,7 +57,7 @@ def test_scan_stops_at_its_time_limit(monkeypatch):
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 2)
     letters = [create_due_letter() for _ in range(5)]
 
-    assert scheduler.recover_due(seconds=0) == scheduler.ScanResult(scanned=2, has_more=True)
+    assert scheduler.scan_due_letters(seconds=0) == scheduler.ScanResult(scanned=2, has_more=True)
     assert scan() == 3
 
     assert scheduled_letter_ids() == [id_set(*letters)]

@@ -219,7 +219,7 @@ def test_calls_of_a_sender_that_was_deployed_first_are_recovered_as_it_meant_the
 
     def apply_policy():
         builds.check()
-        scheduler.recover_due(seconds=AMPLE_SECONDS)
+        scheduler.scan_due_letters(seconds=AMPLE_SECONDS)
         dispatch_runs(AMPLE_SECONDS)
         deployment.call("publish_recoveries")
         return get_letters()["keyword"]

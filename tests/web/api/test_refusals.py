@@ -120,7 +120,7 @@ def deploy(build, *, is_rolling=False):
 def claim_automatic(worker):
     builds.check()
     own(RecoveryRun).update(next_canary_at=None)
-    scheduler.recover_due(seconds=AMPLE_SECONDS)
+    scheduler.scan_due_letters(seconds=AMPLE_SECONDS)
     dispatch_runs(AMPLE_SECONDS)
     return worker.claim()
 
