@@ -16,6 +16,7 @@ from django.utils.translation import gettext, gettext_lazy
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common.text import make_storable
 from deadletters.models.connectors import TaskDelivery
+from deadletters.models.origin import Origin
 from deadletters.models.sources import RemoteSource
 from queues.core.sources import ALL_STREAMS
 from queues.db import fetch_all, fetch_value
@@ -163,10 +164,8 @@ class DeadLetter(models.Model):
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
         held_by_group: The group from which the letter inherited its hold.
         decided_at: When an operator last released or reopened this letter.
-        origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
-            are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
-            `route`, `unrecoverable_reason`, `is_read_only`, `is_held`, `note_digest` and, for a Celery task,
-            `side`, `sightings`, `call`, `linked_tasks` and `is_unchecked`.
+        origin: An `Origin` if a connector imported the letter, and otherwise None. The `source_table` of an imported
+            letter is the connector's name.
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one, or `rules.RUNS_ONCE`.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
@@ -232,7 +231,7 @@ class DeadLetter(models.Model):
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
-    origin = models.JSONField(null=True, editable=False)
+    origin: "models.JSONField[Origin | None, Origin | None]" = models.JSONField(null=True, editable=False)
     redelivered_at = models.DateTimeField(null=True, editable=False)
     source_reason = models.TextField(null=True, editable=False)
     duplicate_of = models.UUIDField(null=True, editable=False)

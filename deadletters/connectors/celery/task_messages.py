@@ -6,7 +6,7 @@ The formats are described in https://docs.celeryq.dev/en/stable/internals/protoc
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from deadletters.client.messaging.messages import JSON_TYPE, MSGPACK_TYPE, ORIGINAL_PROPERTY, UNKNOWN_TASK
 from deadletters.common.json_view import OMITTED
@@ -14,6 +14,9 @@ from deadletters.common.text import excerpt
 from deadletters.connectors.celery.broker_tasks import OPAQUE_TYPES, decompress
 from deadletters.contents.payloads import decoders
 from queues.core.exceptions import PayloadUnreadable
+
+if TYPE_CHECKING:
+    from deadletters.models.origin import Origin
 
 MAX_LINKED_TASKS = 50
 MAX_NAME_LENGTH = 200
@@ -44,10 +47,14 @@ class TaskMessage(NamedTuple):
     linked_tasks: list[tuple[str, str]]
     is_checked: bool
 
-    def get_facts(self) -> dict[str, Any]:
+    def get_facts(self) -> "Origin":
         """Return the keys that a letter's `origin` stores."""
-        facts = {"linked_tasks": self.linked_tasks, "is_unchecked": not self.is_checked}
-        return {key: value for key, value in facts.items() if value}
+        facts: Origin = {}
+        if self.linked_tasks:
+            facts["linked_tasks"] = self.linked_tasks
+        if not self.is_checked:
+            facts["is_unchecked"] = True
+        return facts
 
 
 def read_task(

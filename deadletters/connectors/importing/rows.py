@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from typing import Any
+from typing import Any, cast
 from uuid import uuid5
 
 from uuid_utils.compat import uuid7
@@ -54,6 +54,7 @@ from deadletters.contents.payloads.letters import mask_column
 from deadletters.contents.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from deadletters.contents.payloads.secrets import load_letter_secrets
 from deadletters.models import Erasure
+from deadletters.models.origin import Origin
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause
@@ -85,7 +86,8 @@ class RowBuilder:
         row |= {"source_id": match.source_id, "import_key": arrival.import_key, "is_new": letter is None}
         row |= self.describe_delivery(arrival, match, row["warnings"])
         if sightings := _update_sightings(arrival, match):
-            row["origin"]["sightings"] = sightings._asdict()
+            origin: Origin = row["origin"]
+            origin["sightings"] = sightings._asdict()
         if letter is None:
             return row | {"dead_letter_id": uuid7()}
 
@@ -231,26 +233,27 @@ class RowBuilder:
 
     def describe_origin(
         self, arrival: Arrival, headers: dict[str, Any], destination: str | None, unrecoverable_reason: str
-    ) -> dict[str, Any]:
+    ) -> Origin:
         """Return the letter's `origin`, without its empty values."""
         message = arrival.message
-        origin = {
+        origin: Origin = {
             "label": message.label or self.connector.label,
             "message_format": message.message_format or self.connector.message_format,
-            "identity": arrival.identity,
+            "identity": arrival.identity or "",
             "digest": arrival.digest,
-            "likeness": message.likeness and message.likeness.digest,
-            "call": self.compute_call(arrival, headers),
+            "likeness": message.likeness.digest if message.likeness else "",
+            "call": self.compute_call(arrival, headers) or "",
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
             "is_read_only": not self.connector.supports_edits,
-            "route": message.route and message.route._replace(imported=destination or "").as_json(),
-            "side": arrival.side,
+            "route": message.route._replace(imported=destination or "").as_json() if message.route else {},
+            "side": arrival.side or "",
             "is_rejected": message.is_rejected,
             "is_periodic": _is_periodic(arrival),
-            **(arrival.task.get_facts() if arrival.task else {}),
         }
-        return {key: value for key, value in origin.items() if value}
+        if arrival.task:
+            origin.update(arrival.task.get_facts())
+        return cast(Origin, {key: value for key, value in origin.items() if value})
 
     def get_type(self, message: ImportedMessage) -> str:
         return self.excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"

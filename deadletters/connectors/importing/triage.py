@@ -11,6 +11,7 @@ from deadletters.connectors.base import Triage
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.rules import HELD, OPEN, Event
 from deadletters.models import DeadLetter, Disposition, Note
+from deadletters.models.origin import Origin
 
 MAX_NOTE_LENGTH = 4_000
 MAX_ACTOR_LENGTH = 200
@@ -29,7 +30,7 @@ def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
         note_digest = get_digest(triage.note, triage.actor) if triage.note or triage.actor else ""
         was_held, previous_digest = origin.get("is_held", False), origin.get("note_digest", "")
         if (triage.is_held, note_digest) != (was_held, previous_digest):
-            imported = {"is_held": triage.is_held, "note_digest": note_digest}
+            imported: Origin = {"is_held": triage.is_held, "note_digest": note_digest}
             DeadLetter.objects.filter(pk=letter_id).update(origin=origin | imported)
         if note_digest and note_digest != previous_digest:
             _add_note(letter_id, triage.note, triage.actor or source)

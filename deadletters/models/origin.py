@@ -1,0 +1,73 @@
+"""The keys of `DeadLetter.origin`, the JSON column in which an imported letter stores facts about its source."""
+
+from typing import Any, TypedDict
+
+
+class Origin(TypedDict, total=False):
+    """Every key that `DeadLetter.origin` can have.
+
+    An import omits the keys whose values are empty or False, so queries often test only whether a key exists. The
+    exceptions are `is_held` and `note_digest`, which are stored together. `RowBuilder.describe_origin` builds most of
+    the keys, and `connectors.sql` merges them with those of an existing letter.
+
+    Attributes:
+        label: The display name of the system in which the message failed.
+        message_format: "celery" if the message is meant for a Celery worker, which limits edits to its arguments.
+        imported_from: Where the failure was found, such as the name of a dead-letter queue or of a worker.
+        imported_at: The ISO 8601 time of the latest import that created or reopened the letter.
+        worker: The name of the last worker that reported a failure after the letter was created. Read
+            `DeadLetter.worker_name` instead, which also covers the first report.
+        identity: The source's own id for the message, such as a task id, escaped as in a JSON string.
+        digest: The hash of the message's type, destination, body and `ImportedMessage.variant`, which tells apart
+            messages that have the same `identity`.
+        likeness: The hash of the contents of a message in a team's own envelope format, by which an import recognises
+            a failed recovery whose consumer has dropped the recovery token.
+        call: The hash that identical calls of a task share, by which recovery finds duplicates. It covers unmasked
+            values, so never show it.
+        route: The fields of `connectors.base.Route`, which decide the letter's destination.
+        unrecoverable_reason: Why the message can never be sent, as a text for operators.
+        is_read_only: The connector can send neither an edited payload nor to another destination.
+        side: "worker" if a worker reported the failure, or "broker" if a trusted connector found a Celery task in a
+            dead-letter queue.
+        sightings: The fields of `connectors.importing.sightings.Sightings`, which pair a worker's report with the
+            broker's report of the same failure.
+        is_rejected: The consumer that reported the failure rejected the message, so its broker may report it too.
+        is_periodic: Celery beat sent the task.
+        linked_tasks: The name and the queue (or "") of each other task that this Celery task can start, such as a
+            callback. JSON returns each pair as a list.
+        is_unchecked: The import could not read the Celery task's arguments, for example because the body is a pickle.
+        is_held: Whether the failure was on hold in its source, so that a later import applies only a new hold.
+        note_digest: The hash of the source's note and its author (or ""), so that a later import adds only a new note.
+    """
+
+    # Where the failure came from.
+    label: str
+    message_format: str
+    imported_from: str
+    imported_at: str
+    worker: str
+
+    # Recognising the same message or call.
+    identity: str
+    digest: str
+    likeness: str
+    call: str
+
+    # Where and whether the message can be sent.
+    route: dict[str, str]
+    unrecoverable_reason: str
+    is_read_only: bool
+
+    # Pairing the reports of a worker and a broker.
+    side: str
+    sightings: dict[str, Any]
+    is_rejected: bool
+
+    # Celery tasks.
+    is_periodic: bool
+    linked_tasks: list[tuple[str, str]]
+    is_unchecked: bool
+
+    # The hold and the note that were last imported from the source.
+    is_held: bool
+    note_digest: str
