@@ -1,4 +1,9 @@
-"""Dead letters, their occurrences, payload versions and recovery tokens."""
+"""Dead letters and their history.
+
+A `DeadLetter`, or *letter*, stores a failed message and its latest failure. Each of its failures is an `Occurrence`,
+each version of an edited payload is a `DeadLetterPayload`, and each recovery that another system has to run gets a
+`RecoveryToken`. A letter is *imported* if a connector brought it from another system, such as Celery or a broker.
+"""
 
 from functools import cached_property
 from typing import Any, NamedTuple, Self
@@ -30,10 +35,11 @@ TYPE_PREFIX = 200
 OWNER_PREFIX = 200
 
 EARLIEST_TIME = TIMESTAMP_RANGE[0]
-"""No letter is older. A query that has no other lower limit needs this one to use `wh_dead_letters_newest`."""
+"""No letter is older. A query needs a lower limit such as this to use the partial index `wh_dead_letters_newest`."""
 
+_HAS_BLANK_ERROR = Q(error_text=None) | Q(error_text__regex=r"^\s*$")
 HAS_OUTDATED_FINGERPRINT = Q(error_fingerprint_version=1, fingerprint_checked_at=None) | Q(
-    Q(error_text=None) | Q(error_text__regex=r"^\s*$"), error_fingerprint_version=2
+    _HAS_BLANK_ERROR, error_fingerprint_version=2
 )
 """The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `fingerprints.sql`."""
 
@@ -41,14 +47,14 @@ IS_ROUTABLE = Q(origin__isnull=False) & (Q(destination__isnull=False) | ~Q(origi
 """The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
 
 OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_stream", output_field=models.UUIDField())
-"""Annotate many letters with this as `own_stream_id`, to save a query for each."""
+"""Annotate a queryset with `own_stream_id=OWN_STREAM_ID`, so that `DeadLetter.own_stream_id` needs no query."""
 
 
 class RecoveryStatus(models.IntegerChoices):
     """The recovery state of a dead letter.
 
-    `RECOVERED` means that its code returned without an error. `REDELIVERED` means only that another system
-    accepted the message: its consumer has neither confirmed it nor failed again.
+    `RECOVERED` means that the code that handles the message returned without an error. `REDELIVERED` means only that
+    another system accepted the message: its consumer has neither confirmed the message nor failed again.
     """
 
     PENDING = 0, gettext_lazy("Open")
@@ -67,7 +73,7 @@ HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PEN
 
 
 class LetterFacts(NamedTuple):
-    """The columns of a letter by which its policy is chosen. `policies.sql` gets them as one value."""
+    """The columns that determine a letter's recovery policy. `policies.sql` receives them as one jsonb value."""
 
     source_table: str
     message_type: str
@@ -88,7 +94,7 @@ class Disposition(models.IntegerChoices):
 
 
 class HoldReason(models.TextChoices):
-    """Why the system holds a letter. Of two reasons that apply, a letter keeps the one that comes first here."""
+    """Why the system holds a letter. If two reasons apply, the letter keeps the reason that is listed first."""
 
     RESTORED = "restored", gettext_lazy("Database restored")
     INSPECT = "inspect", gettext_lazy("Work may be done")
@@ -113,9 +119,11 @@ _DECISION_FACTS = (
 )
 _JOINED_FACTS = " || ' ' || ".join(f"coalesce(({fact})::text, '')" for fact in _DECISION_FACTS)
 WAIT_KEY_SQL = f"(left(message_type, {TYPE_PREFIX}) || ' ' || md5({_JOINED_FACTS})) COLLATE \"C\""
-"""Letters with the same fingerprint and key are of one *kind*: they share a decision, apart from times and runs.
+"""The SQL for a letter's *wait key*: its message type, followed by a hash of the `_DECISION_FACTS`.
 
-The key starts with the type, so that its index can be searched by a prefix.
+Letters with the same fingerprint and wait key get the same recovery decision, apart from differences in their times and
+recovery runs. So a few of them can explain why they all wait. The key starts with the message type, so that the index
+`wh_dead_letters_waits` can be searched by a prefix of the type.
 """
 
 QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
@@ -134,8 +142,9 @@ class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
         return self.order_by("dead_letter_id").select_for_update()
 
     def record_operator(self, actor: str, note: str = "") -> None:
-        """Store who has last acted on the letters, and their note or comment, masked. A blank one keeps the last."""
-        if note := make_storable(note).strip():
+        """Store the latest operator of the letters and their masked note. A blank `note` keeps the previous note."""
+        note = make_storable(note).strip()
+        if note:
             self.update(operator_actor=actor, operator_notes=mask_text(note))
         else:
             self.update(operator_actor=actor)
@@ -150,37 +159,43 @@ class DeadLetter(models.Model):
 
     Attributes:
         source_id: The message's id in `source_table`.
+        envelope: A JSON object with the payload under `event_data`. If the payload is not JSON, the key `decoded` may
+            hold the payload as a worker has decoded it.
+        recovery_attempts: How many times policies have sent the letter since it was last released.
+        next_recovery_at: When the letter is due for automatic recovery. While the letter waits in a recovery run, this
+            is when the scheduler checks it again.
         generation: The build that was running when the message failed.
-        error_line: The start of `error_text`. SQL truncates it, so it cannot be masked reliably and is never shown.
-            `letters.queries.rows.load_error_lines` replaces it in memory.
+        operator_actor: The operator who last acted on the letter. `DeadLetterQuerySet.record_operator` writes this
+            field and `operator_notes`.
+        error_line: The start of `error_text`. SQL truncates the text, so it cannot be masked reliably and is never
+            shown. `letters.queries.rows.load_error_lines` replaces it in memory.
         cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
-        envelope: The payload under `event_data`. For one that is not JSON, `decoded` may hold a worker's view of it.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
-        source_row: The message's remaining columns as JSON, from which recovery rebuilds it.
+        source_row: The message's remaining columns as JSON, from which recovery rebuilds the message.
         row_version: A counter for optimistic locking.
         current_item_id: The `RecoveryItem` that is recovering this letter.
         original_id: The message's id before an edited payload was sent under a new id.
-        operator_actor: With `operator_notes`, written by `DeadLetterQuerySet.record_operator`.
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
+        due_since: When the scheduler first found the letter due. If the letter still waits `rules.MAX_WAIT` later, the
+            scheduler holds it.
         held_by_group: The group from which the letter inherited its hold.
         decided_at: When an operator last released or reopened this letter.
         origin: An `Origin` if a connector imported the letter, and otherwise None. The `source_table` of an imported
             letter is the connector's name.
         redelivered_at: When another system accepted the message of the latest recovery.
-        source_reason: The `SourceReason` of the latest failure, if its source gave one, or `rules.RUNS_ONCE`.
+        source_reason: The `SourceReason` of the latest failure, if the source gave a reason. It is `rules.RUNS_ONCE` if
+            the message's handler may run only once.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.rules.Event` of the latest transition, or None if there has been none.
-        hold_reason: A `HoldReason`. A hold by an operator or a group is a disposition instead. A
-            recovering or given-up letter keeps its reason, in case it is withdrawn or reopened.
+        hold_reason: The `HoldReason` for which the system holds the letter. A hold by an operator or a group is stored
+            in `operator_disposition` instead. A recovering letter keeps its reason in case the recovery is cancelled,
+            and a given-up letter keeps some reasons in case it is reopened.
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
-        dequeued_at: When the original message failed for the last time, or was found in a dead-letter queue. The
-            tokens have this time for the messages of recoveries.
-        warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
-        reopened_at: When a person last reopened the letter although its work seemed to be done.
-        error_class: With `error_code`, as in `errors.fingerprints.Fingerprint`. Both are None until they are parsed.
-        recovery_attempts: How often policies have sent the letter since it was last released.
-        next_recovery_at: When the letter is due. While it waits in a run, this is when the scheduler checks it again.
-        due_since: When the scheduler first found the letter due. It holds the letter a day later.
+        dequeued_at: When the original message left its queue for good: it failed for the last time, or was found in a
+            dead-letter queue. `RecoveryToken.dequeued_at` is the same time for the message of a recovery.
+        warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived warnings.
+        reopened_at: When an operator last reopened the letter although its work seemed to be done.
+        error_class, error_code: As in `errors.fingerprints.Fingerprint`. Both are None until the error is parsed.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -285,7 +300,8 @@ class DeadLetter(models.Model):
             ),
         ]
         indexes = [
-            # For the state and the catch-ups of a perspective. Other systems can write names too long for an index.
+            # For the state and the catch-ups of a perspective. Only a prefix of the name is indexed, because other
+            # systems can write names that are too long for an index entry.
             models.Index(
                 Left("perspective_name", 200),
                 "recovery_status",
@@ -294,9 +310,9 @@ class DeadLetter(models.Model):
             ),
             # For the letter list and its filters. The id breaks ties for keyset pagination.
             #
-            # Every index that ends with the id has a condition, even if all rows meet it. While the statistics say that
-            # the table is empty, the planner would otherwise read that whole index to look up one id. A query meets the
-            # condition by comparing the first column with any value.
+            # Every index that ends with the id is partial, even if all rows meet its condition. Otherwise, while
+            # the statistics say that the table is empty, the planner would read that whole index to look up one id. To
+            # use such an index, a query compares the column in the condition with a value, which implies IS NOT NULL.
             models.Index(
                 name="wh_dead_letters_newest",
                 fields=["-dead_lettered_at", "-dead_letter_id"],
@@ -440,7 +456,8 @@ class DeadLetter(models.Model):
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
                 condition=Q(hold_reason__isnull=False),
             ),
-            # For the reasons why a group's letters wait. Every type meets the condition, which keeps other queries off.
+            # For the reasons why a group's letters wait. `message_type >= ''` is always true. It keeps the planner
+            # from choosing this index for other queries, which do not repeat that condition.
             models.Index(
                 F("error_fingerprint"),
                 F("error_fingerprint_version"),
@@ -475,12 +492,15 @@ class DeadLetter(models.Model):
 
     def refresh_from_db(self, *args: Any, **kwargs: Any) -> None:
         super().refresh_from_db(*args, **kwargs)
-        if not kwargs.get("fields"):  # Otherwise Django is loading a deferred field.
-            vars(self).pop("refused_token", None)
+        if not kwargs.get("fields"):  # Django passes `fields` when it loads a deferred field.
+            vars(self).pop("refused_token", None)  # Clear the cached property.
 
     @cached_property
     def own_stream_id(self) -> UUID | None:
-        """The stream to which the message was sent. It differs from `stream_id` only for a sequential perspective."""
+        """The stream to which the message was sent.
+
+        This differs from `stream_id` only for a sequential perspective, which queues all events under `ALL_STREAMS`.
+        """
         if self.stream_id != ALL_STREAMS:
             return self.stream_id
         stream_id: UUID | None = DeadLetter.objects.filter(pk=self.pk).values_list(OWN_STREAM_ID, flat=True).first()
@@ -493,7 +513,7 @@ class DeadLetter(models.Model):
             return ""
         if self.is_routable:
             return gettext("Its original queue is unknown. A user who may edit payloads can choose a destination.")
-        return str(self.origin["unrecoverable_reason"])
+        return self.origin["unrecoverable_reason"]
 
     @property
     def is_routable(self) -> bool:
@@ -504,42 +524,51 @@ class DeadLetter(models.Model):
 
     @cached_property
     def refused_token(self) -> "RecoveryToken | None":
-        """The token of the last recovery, if that could not be sent or run."""
+        """The token of the last recovery if that recovery could not be sent or run, and otherwise None."""
         if self.origin is None or not self.recoveries_total:
             return None
-        return next(iter(RecoveryToken.objects.raw("SELECT * FROM deadletters_get_refusal(%s)", [self.pk])), None)
+        tokens = list(RecoveryToken.objects.raw("SELECT * FROM deadletters_get_refusal(%s)", [self.pk]))
+        return tokens[0] if tokens else None
 
     @property
     def refusal(self) -> str:
         """Why the last recovery could not be sent or run, or an empty string. Not masked."""
-        return (self.refused_token and self.refused_token.refusal_text) or ""
+        if self.refused_token is None:
+            return ""
+        return self.refused_token.refusal_text or ""
 
     @property
     def fits_by_name(self) -> bool:
-        """Whether the worker that refused the last recovery would accept one by name."""
-        return bool(self.refused_token and self.refused_token.fits_by_name)
+        """Whether the worker that refused the last recovery would accept the arguments if they were matched by name."""
+        return self.refused_token is not None and self.refused_token.fits_by_name
 
     @property
     def refusal_code(self) -> str:
-        """The consumer's code for `refusal`, or the `Cause` for which sending ended."""
-        return (self.refused_token and self.refused_token.refusal_code) or ""
+        """The code for `refusal`: the consumer's own code, the `Cause` for which sending ended, or an empty string."""
+        if self.refused_token is None:
+            return ""
+        return self.refused_token.refusal_code or ""
 
     @property
     def worker_name(self) -> str:
         """The Celery worker that reported the latest failure, or an empty string if none did. Not masked."""
         origin = self.origin or {}
-        return str(origin.get("worker", origin.get("imported_from", "") if origin.get("side") == "worker" else ""))
+        if "worker" in origin:
+            return origin["worker"]
+        if origin.get("side") == "worker":  # The report that creates a letter names its worker only in `imported_from`.
+            return origin.get("imported_from", "")
+        return ""
 
     @property
     def is_celery_task(self) -> bool:
         return isinstance(self.origin, dict) and self.origin.get("message_format") == CELERY_FORMAT
 
     def count_deaths(self) -> int:
-        """Query how often the task died with its worker. A delivery that ended after all does not count."""
+        """Query how many deliveries of the task were lost with their worker, and have reported no result since."""
         return TaskDelivery.objects.filter(dead_letter_id=self.pk, state="").count()
 
     def has_remote_source(self) -> bool:
-        """Return True if the workers of its source claim its recoveries over HTTP."""
+        """Query whether the letter belongs to a `RemoteSource`, whose workers claim recoveries over HTTP."""
         return self.origin is not None and RemoteSource.objects.filter(name=self.source_table).exists()
 
     def get_warnings(self) -> list[str]:
@@ -604,11 +633,12 @@ class Occurrence(models.Model):
     A letter shows only its latest failure. Occurrences, numbered from 1, preserve the history.
 
     Attributes:
-        is_recovery_counted: The recovery has used one of those that the letter's policy allows.
-        recovery_policy_id: The policy that sent the recovery, on its schedule or after a deploy. It may have been
-            deleted since.
-        import_key: For an imported failure, the hash by which a repeated import recognises it.
-        replaced_fingerprint: That of a broker's error which a worker's has replaced. Its group's legal holds apply.
+        is_recovery_counted: The recovery counts towards the number of recoveries that the letter's policy allows.
+        recovery_policy_id: The policy that sent the recovery, on its schedule or after a deploy. The policy may
+            have been deleted since.
+        import_key: For an imported failure, the hash by which a repeated import recognises the failure.
+        replaced_fingerprint: The fingerprint of the broker's error, if a worker's report of the same failure has
+            replaced that error. Legal holds on the group of this fingerprint still protect the letter.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -682,26 +712,36 @@ class Occurrence(models.Model):
 class RecoveryToken(models.Model):
     """One recovery that hands a letter's message to another system, and what became of that message.
 
+    The message carries the token, so that a later failure or receipt can be matched with this recovery. A *receipt* is
+    a consumer's confirmation that it has processed the message. A *refusal* means that the message could not be sent,
+    or that the consumer discarded the message without running it.
+
     Attributes:
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
         cycle: The delivery cycle that the recovery starts.
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
-        by_name: An operator has confirmed the stored parameter names, so the worker may move arguments.
+        by_name: An operator has confirmed the stored parameter names, so the worker may match the task's arguments with
+            its parameters by name, even if that moves an argument.
         by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
-        sent_at: When the other system accepted the message, or it became unknown whether it has the message.
-        due_at: The ETA until which the message stays in the outbox, and later the time of its consumer's next attempt.
-        retry_error: The error after which the consumer retries, or None if it has reported no retry. Not masked.
+        sent_at: When the other system accepted the message, or when it became unknown whether that system has it.
         failed_at: When the message last failed, by the source's clock if possible.
+        dequeued_at: When the message left its queue for good, so that the broker will not deliver it again.
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
         other_letter_id: The first other letter whose message failed with this token.
+        due_at: At first, the ETA until which the message stays in the outbox. Later, the time of the consumer's next
+            attempt.
+        retry_error: The error after which the consumer retries, or None if it has reported no retry. Not masked.
         confirmed_at: When a receipt arrived.
-        succeeded_at: When the message last succeeded, if its receipt said so.
-        logged_warning: The first warning that the consumer logged, if its receipt had one. Not masked.
-        refusal_code, refusal_text: Why the message was not sent or not run: a `Cause`, or the consumer's own code.
+        succeeded_at: When the message last succeeded, if its receipt gave that time.
+        logged_warning: The first warning that the consumer logged, if the receipt included a warning. Not masked.
+        refusal_code, refusal_text: Why the message was not sent or not run. The code is a `Cause`, or the consumer's
+            own code.
         refusal_source, refusal_build: The source of the worker that refused, and its build if that is known.
-        refusal_parameters: That worker's parameter names, if they would move an argument. A person then has to choose.
-        fits_by_name: That worker would accept a recovery by name.
-        released_for_build: The build that has ended the refusal's hold, or "" for a restart of the workers.
+        refusal_parameters: The parameter names of the worker that refused, if they would move an argument. An operator
+            then has to choose between `by_name` and `by_position`.
+        fits_by_name: The worker that refused would accept a recovery with `by_name`.
+        released_for_build: The build whose deploy released the letter from the hold that the refusal had caused. It is
+            "" if a restart of workers without a common build name released the letter.
         refused_at: When a consumer's refusal arrived.
     """
 
