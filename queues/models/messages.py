@@ -1,4 +1,7 @@
-"""The three work tables: inbox, outbox and perspective events."""
+"""The three *work tables*, which hold the queued messages: inbox, outbox and perspective events.
+
+A *lane* is the message type in the inbox, the destination in the outbox, and the perspective of a perspective event.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,7 +17,7 @@ from queues.models.fields import JSONTextField, timestamps_in_range
 
 
 class Source(models.TextChoices):
-    """The table that contains a message, or the origin of a dead letter."""
+    """The work table that contains a message, or the place where the message of a dead letter failed."""
 
     INBOX = "wh_inbox", "Inbox"
     OUTBOX = "wh_outbox", "Outbox"
@@ -23,28 +26,32 @@ class Source(models.TextChoices):
 
 
 class WorkRow(models.Model):
-    """A queued or running message. The row is deleted when it succeeds or is dead-lettered.
+    """A queued or running message. The row is deleted when the message succeeds or is dead-lettered.
 
     Attributes:
-        attempts: All attempts so far. `attempts - delays - releases` of them count towards `max_attempts`.
-        delays: Attempts that ended with `Delay`.
-        releases: Attempts that were refunded because the message was not at fault. An inbox message that has no
-            attempts also gets a refunded one if its claim is revoked or expires, because its handler may have run.
-        failing_since: When an attempt first failed. While it is set, the message is *retrying*. It is cleared when the
-            handler raises `Delay`, and when an operator stops the message.
-        backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due
-            within minutes of their last failure, so alerts go by their `scheduled_for`.
-        failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
-        failure_reason: The `FailureReason` of the latest failure. While the message is queued, LEASE_EXPIRED means that
-            its last attempt crashed, so that the next one runs in isolation. See `queues.core.attempts`.
-        position: Insertion order, which is also the delivery order within a stream.
+        attempts: The number of all attempts so far. Only `attempts - delays - releases` count towards `max_attempts`.
+        instance_id: The process that has claimed the message, and has neither released it nor recorded a result. The
+            value stays when the lease is revoked. If a message is leased through its stream, only the inbox always sets
+            this field.
+        position: Insertion order, which is also the delivery order within a stream. The events of a perspective's
+            catch-up have negative positions, so that they precede newly appended events.
+        delays: The number of attempts that ended with `Delay`.
+        releases: The number of attempts that were refunded because the message was not at fault. If the claim on an
+            inbox message without attempts is revoked or expires, the message also gets a refunded attempt, because its
+            handler may have run.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
         cycle: The delivery cycle. It starts at 1, and each recovery increments it.
-        instance_id: The process that has claimed the message, and has neither released it nor recorded a result. It
-            outlasts a revoked lease. Only the inbox always sets it for messages that are leased through their stream.
         lease_token: Identifies the claim that currently owns the row.
-        max_attempts: Overrides the handler's limit. -1 means unlimited, as it does for `max_delays`.
-        dead_letter_id: The letter that this message was recovered from.
+        max_attempts, max_delays: If set, these override the handler's limits. -1 means unlimited.
+        failing_since: When an attempt first failed. While this field is set, the message is *retrying*. The field is
+            cleared when the handler raises `Delay`, and when an operator stops the message.
+        backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due
+            within minutes of their last failure, so alerts use their `scheduled_for` instead.
+        failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
+        failure_reason: The `FailureReason` of the latest failure. The subclasses define this field. While the message
+            is queued, `LEASE_EXPIRED` means that its last attempt crashed, so the next attempt runs in isolation. See
+            `queues.core.attempts`.
+        dead_letter_id: The dead letter that this message was recovered from.
         only_generation: If set, only workers running this build may claim the message.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
     """
@@ -117,9 +124,9 @@ def work_constraints(table: str, *timestamps: str) -> list[models.BaseConstraint
 
 
 def work_indexes(table: str, lane_column: str) -> list[models.Index]:
-    """Return the indexes that every work table has. `lane_column` has the type, destination or perspective."""
-    # `cycle > 0` is always true. Only the dashboard's queries repeat it, so the planner cannot choose these indexes for
-    # claims.
+    """Return the indexes that every work table has. `lane_column` is the column that names the lane."""
+    # `cycle > 0` is always true. PostgreSQL uses a partial index only if a query implies its condition. Queries for
+    # monitoring repeat `cycle > 0` and claims do not, so the planner cannot choose these indexes for claims.
     is_queued = Q(processed_at=None, cycle__gt=0)
     return [
         # For lists ordered by due time.
@@ -137,14 +144,15 @@ def work_indexes(table: str, lane_column: str) -> list[models.Index]:
             fields=[lane_column, "failing_since"],
             condition=is_queued & Q(failing_since__isnull=False),
         ),
-        # For the queued messages of a subject. Every search would have to read a list of pending entries.
+        # For the queued messages of a subject. With `fastupdate`, every search would also have to scan the index's list
+        # of pending entries.
         GinIndex(
             KeyTransform("subjects", "failure_detail"),
             name=f"{table}_subject",
             condition=Q(failure_detail__isnull=False),
             fastupdate=False,
         ),
-        # Finds the message that was recovered from a letter.
+        # For finding the message that was recovered from a dead letter.
         models.Index(
             name=f"{table}_returned",
             fields=["dead_letter_id"],
@@ -158,16 +166,22 @@ def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
 
     No index includes a column that claiming changes, so claims can be heap-only (HOT) updates.
     """
-
-    def index(name: str, *columns: str | Coalesce, condition: Q) -> models.Index:
-        return models.Index(*columns, name=f"{table}_{name}", condition=condition)
-
-    waiting: dict[str, Any] = {"processed_at": None}
     return [
         # For claiming messages without a stream, oldest first within each lane.
-        index("free_due", lane, "scheduled_for", "position", condition=Q(stream_id=None, **waiting)),
+        models.Index(
+            lane,
+            "scheduled_for",
+            "position",
+            name=f"{table}_free_due",
+            condition=Q(stream_id=None, processed_at=None),
+        ),
         # For reading the messages of a stream in order.
-        index("stream_order", "stream_id", "position", condition=Q(stream_id__isnull=False, **waiting)),
+        models.Index(
+            "stream_id",
+            "position",
+            name=f"{table}_stream_order",
+            condition=Q(stream_id__isnull=False, processed_at=None),
+        ),
     ]
 
 
@@ -238,7 +252,7 @@ class PerspectiveEvent(WorkRow):
                 fields=["perspective_name", "stream_id", "position"],
                 condition=Q(processed_at=None),
             ),
-            # For the progress of a catch-up.
+            # For the progress of a catch-up, whose events have negative positions.
             models.Index(
                 name="wh_perspective_catch_up",
                 fields=["perspective_name"],
