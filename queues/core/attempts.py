@@ -104,6 +104,8 @@ def account(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_r
         limits: The caps that apply to the message.
         may_repeat: False if an attempt whose outcome is unknown must not be made again.
     """
+    if event is Event.SUCCEEDED:
+        return Verdict(_add_attempt(_clear_suspicion(before)), Step.DELETE)
     if event is Event.NOT_STARTED:
         return _retry(before)
     if event is Event.INTERRUPTED:
@@ -112,13 +114,11 @@ def account(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_r
         return _account_crash(before, event, limits, may_repeat=may_repeat)
     if event is Event.SKIPPED:
         return _retry(_clear_suspicion(before))
-    return _account_finished_attempt(before, event, limits)
+    return _account_error(before, event, limits)
 
 
-def _account_finished_attempt(before: AttemptCounters, event: Event, limits: RetryLimits) -> Verdict:
+def _account_error(before: AttemptCounters, event: Event, limits: RetryLimits) -> Verdict:
     after = _add_attempt(_clear_suspicion(before))
-    if event is Event.SUCCEEDED:
-        return Verdict(after, Step.DELETE)
     if event is Event.EXCUSED:
         return _retry(after._replace(releases=after.releases + 1))
     if event is Event.FAILED_PERMANENTLY:
@@ -167,6 +167,8 @@ def _add_attempt(counters: AttemptCounters) -> AttemptCounters:
 
 def _clear_suspicion(counters: AttemptCounters) -> AttemptCounters:
     """Refund the provisional attempt of a suspect, and end the message's isolation."""
+    if not counters.needs_isolation:
+        return counters
     refund = 1 if counters.is_suspect else 0
     return AttemptCounters(counters.attempts, counters.delays, counters.releases + refund)
 

@@ -83,7 +83,7 @@ def _divide(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
 
     jobs: list[Job] = []
     for sequence in sequences.values():
-        run_alone = any(delivery.row.counters.needs_isolation for delivery in sequence)
+        run_alone = any(delivery.counters.needs_isolation for delivery in sequence)
         if jobs and not (run_alone or jobs[-1].run_alone) and len(jobs[-1].deliveries) + len(sequence) <= batch_size:
             jobs[-1].deliveries += sequence
         else:

@@ -96,9 +96,12 @@ def _record_held(
         if handler is None:
             # The drainer belonged to another service or build. Its next claim applies the handler's own limits.
             limits = RetryLimits(max_attempts=None, max_delays=None)
-        delivery = Delivery(lease, row, handler, limits, crashed_worker=crashed_worker)
+        row_at_claim = row
+        if row.was_started:  # The row already includes this attempt, and the result would count it again.
+            row_at_claim = row._replace(attempts=row.attempts - 1)
+        delivery = Delivery(lease, row_at_claim, handler, limits, crashed_worker=crashed_worker)
         # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
-        if row.attempts - row.was_started == entry.attempts[row.message_id]:
+        if row_at_claim.attempts == entry.attempts[row.message_id]:
             result = _get_result(delivery, entry.states[row.message_id], state_counts)
             if result.timeout and (known := stuck.get(row.message_id)):
                 result.failure = known.failure
@@ -131,10 +134,6 @@ def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
 
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
     """Decide the outcome of a started message from its own state and those of the whole process."""
-    row = delivery.row
-    if row.was_started:  # The row already includes this attempt, and the result would count it again.
-        delivery.row = row._replace(attempts=row.attempts - 1)
-
     if state is State.STARTING:
         return delivery.not_called()
     if state is State.SUCCEEDED:
@@ -151,6 +150,7 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
     was_alone = state_counts[State.RUNNING] + state_counts[State.UNRECORDED] == 1
     result = delivery.worker_lost(Event.CRASHED_ALONE if was_alone else Event.CRASHED_AMONG_OTHERS)
     if result.cause and result.counters.is_exhausted(delivery.limits):
+        row = delivery.row
         body = load_bodies(delivery.lease.queue.source, [row.message_id]).get(row.position)
         result.last_error = body.error if body else None
     return result

@@ -7,7 +7,7 @@ add the error and the outcome for the delivery log.
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from deadletters.common.failures.failure import Failure, attribution
@@ -54,7 +54,7 @@ class Delivery:
     """One claimed message, with the handler and the retry limits that apply to it.
 
     Attributes:
-        row: The message's row at the time of the claim.
+        row: The message's row at the time of the claim. Do not replace it, because `counters` is derived from it.
         handler: None if this process has no handler for the message.
         index: The message's position in its claim and in the crash journal.
         body: None until the body has been loaded.
@@ -68,6 +68,7 @@ class Delivery:
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
         crashed_worker: The process that made the attempt, if crash recovery has read the delivery from its journal.
+        counters: `row.counters`, built only once because every delivery reads it several times.
     """
 
     lease: Lease
@@ -87,13 +88,15 @@ class Delivery:
     thread_id: int | None = None
     scopes: Scopes | None = None
     crashed_worker: WorkerIdentity | None = None
+    counters: AttemptCounters = field(init=False)
 
     def __post_init__(self) -> None:
+        self.counters = self.row.counters
         source, row, handler = self.lease.queue.source, self.row, self.handler
         if source == OUTBOX:
             return
         if handler is None:  # Another build has it. A start is recorded only after a crash, or if it runs once.
-            self.runs_once = row.was_started and not row.counters.needs_isolation
+            self.runs_once = row.was_started and not self.counters.needs_isolation
         elif not handler.atomic and self.limits.max_attempts == 1:
             self.runs_once = True
             # A canary has one attempt even if it is safe to repeat, so the message's own limit decides.
@@ -121,7 +124,7 @@ class Delivery:
     @property
     def is_exhausted(self) -> bool:
         """True if the message had used all its attempts before this claim."""
-        return self.row.counters.is_exhausted(self.limits)
+        return self.counters.is_exhausted(self.limits)
 
     @property
     def duration_ms(self) -> int | None:
@@ -130,7 +133,7 @@ class Delivery:
 
     def account(self, event: Event) -> Verdict:
         """Return the message's new counters and its next step after `event`."""
-        return account(self.row.counters, event, self.limits, may_repeat=self.may_repeat)
+        return account(self.counters, event, self.limits, may_repeat=self.may_repeat)
 
     def check_for_secrets(self, body: Body | None) -> None:
         """Take a quick look at the body of a failed message, which usually saves reading it again to mask the error."""
@@ -204,7 +207,7 @@ class Delivery:
             failure: The result to record if the attempt counts.
         """
         failure = failure or self.failed(AttemptInterrupted())
-        before, verdict = self.row.counters, self.account(Event.INTERRUPTED)
+        before, verdict = self.counters, self.account(Event.INTERRUPTED)
         if verdict.cause is Cause.WORKER_LOST:
             return self.unconfirmed(replace(failure, cause=verdict.cause))
         if verdict.counters.used > before.used:  # The attempt counts, so its error may also be terminal.

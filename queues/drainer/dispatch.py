@@ -91,11 +91,11 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     body = delivery.body = delivery.body or load_messages(queue.source, [row]).get(row.position)
     if body is None:  # An operator has removed the message.
         return delivery.released()
-    if delivery.is_redelivery and row.counters.needs_isolation:
+    if delivery.is_redelivery and delivery.counters.needs_isolation:
         return delivery.worker_lost(Event.CRASH_FOUND)
     if delivery.is_exhausted:
         # After a power failure, the journal can lack a start that the database has counted.
-        is_lost = row.counters.has_crashed or (delivery.runs_once and body.error is None)
+        is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
         return delivery.worker_lost(Event.CRASH_FOUND) if is_lost else _exhausted(delivery, body)
     if handler is None:
         return _reject_unhandled(delivery)
@@ -168,7 +168,7 @@ def _reject(delivery: Delivery, cause: Cause, error: str) -> Result:
 def _reject_unhandled(delivery: Delivery) -> Result:
     """Return a result that dead-letters a message for which no worker has a handler."""
     error = f"No worker handles messages of type {delivery.row.message_type}."
-    if delivery.row.counters.has_crashed:
+    if delivery.counters.has_crashed:
         # A letter with the cause NO_HANDLER is sent when its handler returns. That handler has already started this
         # message, and without its options it is unknown whether it may run twice.
         return _reject(delivery, Cause.WORKER_LOST, f"{WORKER_LOST_MESSAGE} {error}")

@@ -46,7 +46,7 @@ class JobRunner:
         while not self.job.claim.is_abandoned and (delivery := self.next_delivery()):
             try:
                 # The journal would be lost with the host. A start in the database counts the attempt even then.
-                if (delivery.runs_once or delivery.row.counters.needs_isolation) and not delivery.is_exhausted:
+                if (delivery.runs_once or delivery.counters.needs_isolation) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
                     self.session.release_connection()
@@ -78,7 +78,7 @@ class JobRunner:
         if not self.pending or self.should_stop() or (first_attempt_only and self.pending[0].row.attempts):
             return None
         # The first message of a claim is exempt from the deadline, so that an overloaded drainer still makes progress.
-        is_exempt = self.pending[0].index == 0 or self.pending[0].row.counters.needs_isolation
+        is_exempt = self.pending[0].index == 0 or self.pending[0].counters.needs_isolation
         return self.pending.popleft() if is_exempt or time.monotonic() < self.job.claim.start_by else None
 
     def run_non_atomic(self, delivery: Delivery) -> None:

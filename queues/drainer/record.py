@@ -251,13 +251,13 @@ def write_log(results: Sequence[Result]) -> None:
 
 def _should_log(result: Result, mode: str) -> bool:
     """Return True for an attempt that `mode` selects, or that recovers a dead letter."""
-    row = result.delivery.row
     is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
-    was_attempted = result.has_new_attempt or result.kind is OutcomeKind.TERMINAL
+    if not is_selected and result.delivery.row.dead_letter_id is None:
+        return False
     if result.kind is OutcomeKind.WORKER_LOST:
         # Outside crash recovery, this result only dead-letters a message whose lost attempt is already in the log.
-        was_attempted = result.delivery.crashed_worker is not None
-    return was_attempted and (is_selected or row.dead_letter_id is not None)
+        return result.delivery.crashed_worker is not None
+    return result.has_new_attempt or result.kind is OutcomeKind.TERMINAL
 
 
 def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
