@@ -59,19 +59,30 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     for index, row in enumerate(rows):
         limits = get_limits(row.max_attempts, row.max_delays)
         deliveries.append(Delivery(lease, row, lane.handler, limits, index, bodies.get(row.position)))
-    # A message that was already started has lost its worker. Without attempts left, dead-lettering reports that.
-    interrupted = [delivery for delivery in deliveries if delivery.row.was_started and not delivery.is_exhausted]
-    lost = [delivery.worker_lost(Event.CRASH_FOUND) for delivery in interrupted]
-    monitoring.send(monitoring.prepare(result for result in lost if not result.cause))
+    _report_lost_attempts(deliveries)
 
     now = time.monotonic()
     claim = Claim(lane, lease, journal, now, now + tuning.RELEASE_UNSTARTED_SECONDS, now + conf().renewal_seconds)
-    jobs = _divide(claim, deliveries)
+    jobs = _divide_into_jobs(claim, deliveries)
     claim.jobs.update(jobs)
     return jobs
 
 
-def _divide(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
+def _report_lost_attempts(deliveries: list[Delivery]) -> None:
+    """Report the attempts that an earlier worker started but never finished.
+
+    A message that is about to be dead-lettered is left out, because dead-lettering reports it.
+    """
+    results = []
+    for delivery in deliveries:
+        if delivery.row.was_started and not delivery.is_exhausted:
+            result = delivery.worker_lost(Event.CRASH_FOUND)
+            if not result.cause:
+                results.append(result)
+    monitoring.send(monitoring.prepare(results))
+
+
+def _divide_into_jobs(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
     """Create one job per stream or unordered message, or per commit batch if the handler uses `batch_commit`."""
     sequences: dict[object, list[Delivery]] = defaultdict(list)
     for delivery in deliveries:
@@ -84,7 +95,8 @@ def _divide(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
     jobs: list[Job] = []
     for sequence in sequences.values():
         run_alone = any(delivery.counters.needs_isolation for delivery in sequence)
-        if jobs and not (run_alone or jobs[-1].run_alone) and len(jobs[-1].deliveries) + len(sequence) <= batch_size:
+        fits_last_job = bool(jobs) and len(jobs[-1].deliveries) + len(sequence) <= batch_size
+        if fits_last_job and not run_alone and not jobs[-1].run_alone:
             jobs[-1].deliveries += sequence
         else:
             jobs.append(Job(claim, sequence, run_alone))

@@ -154,19 +154,22 @@ def read_entries(directory: Path) -> list[JournalEntry]:
         if not complete_lines:
             continue
         claimed = json.loads(complete_lines[1]) if len(complete_lines) > 1 else []
-        entries.append(
-            JournalEntry(
-                lease=Lease(Queue.named(json.loads(complete_lines[0])), UUID(path.name)),
-                instance_id=_get_instance_id(directory),
-                states={
-                    UUID(message_id): State(state) for (message_id, *_), state in zip(claimed, states, strict=False)
-                },
-                stream_ids={UUID(stream_id) for _, stream_id, *_ in claimed if stream_id},
-                attempts={UUID(message_id): attempts for message_id, _, attempts, *_ in claimed},
-                identities=[
-                    MessageIdentity(UUID(message_id), position, cycle, letter_id and UUID(letter_id))
-                    for message_id, _stream_id, _attempts, position, cycle, letter_id, *_ in claimed
-                ],
-            )
+        entry = JournalEntry(
+            lease=Lease(Queue.named(json.loads(complete_lines[0])), UUID(path.name)),
+            instance_id=_get_instance_id(directory),
+            states={},
+            stream_ids=set(),
+            attempts={},
+            identities=[],
         )
+        for index, (message_hex, stream_hex, attempts, position, cycle, letter_hex, *_) in enumerate(claimed):
+            message_id = UUID(message_hex)
+            if index < len(states):  # The process may have exited while it was writing the last line.
+                entry.states[message_id] = State(states[index])
+            if stream_hex:
+                entry.stream_ids.add(UUID(stream_hex))
+            entry.attempts[message_id] = attempts
+            letter_id = UUID(letter_hex) if letter_hex else None
+            entry.identities.append(MessageIdentity(message_id, position, cycle, letter_id))
+        entries.append(entry)
     return entries

@@ -144,7 +144,8 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
         return delivery.failed(TimeLimitExceeded(time_limit))
     if state is State.UNCONFIRMED:
         return delivery.failed(PublishUnconfirmed("The destination did not confirm the message."))
-    if state is not State.RUNNING or state_counts[State.TIMED_OUT]:
+    was_ended_by_watchdog = state_counts[State.TIMED_OUT] > 0
+    if state is not State.RUNNING or was_ended_by_watchdog:
         return delivery.interrupted()
 
     was_alone = state_counts[State.RUNNING] + state_counts[State.UNRECORDED] == 1

@@ -186,10 +186,10 @@ class Delivery:
                 return self.unconfirmed(result)
         return result
 
-    def unconfirmed(self, failure: "Result") -> "Result":
+    def unconfirmed(self, result: "Result") -> "Result":
         """Return the result that dead-letters a message with a warning, because its attempt may have taken effect."""
-        cause = failure.cause or Cause.WORKER_LOST
-        return replace(failure, kind=OutcomeKind.UNCONFIRMED, cause=cause, reason=FailureReason.LEASE_EXPIRED)
+        cause = result.cause or Cause.WORKER_LOST
+        return replace(result, kind=OutcomeKind.UNCONFIRMED, cause=cause, reason=FailureReason.LEASE_EXPIRED)
 
     def released(self, delay: timedelta = timedelta(0)) -> "Result":
         """Return a result that retries the message after `delay` without using one of its attempts."""
@@ -200,21 +200,24 @@ class Delivery:
         """Return a result that undoes the recorded start of a handler that was never called."""
         return Result(self, OutcomeKind.RELEASED, self.account(Event.NOT_STARTED).counters, delay=timedelta(0))
 
-    def interrupted(self, failure: "Result | None" = None) -> "Result":
+    def interrupted(self, failed: "Result | None" = None) -> "Result":
         """Return the result of an attempt that an outage, a kill or another message has cut short.
 
         Args:
-            failure: The result to record if the attempt counts.
+            failed: The result to record if the attempt counts.
         """
-        failure = failure or self.failed(AttemptInterrupted())
-        before, verdict = self.counters, self.account(Event.INTERRUPTED)
+        failed = failed or self.failed(AttemptInterrupted())
+        verdict = self.account(Event.INTERRUPTED)
+        before, after = self.counters, verdict.counters
         if verdict.cause is Cause.WORKER_LOST:
-            return self.unconfirmed(replace(failure, cause=verdict.cause))
-        if verdict.counters.used > before.used:  # The attempt counts, so its error may also be terminal.
-            return failure if failure.cause else replace(failure, counters=verdict.counters)
-        is_refunded = verdict.counters.releases > before.releases
+            return self.unconfirmed(replace(failed, cause=verdict.cause))
+        if after.used > before.used:  # The attempt counts, so its error may also be terminal.
+            if failed.cause:
+                return failed
+            return replace(failed, counters=after)
+        is_refunded = after.releases > before.releases
         kind = OutcomeKind.RELEASED if is_refunded else OutcomeKind.FAILURE
-        return Result(self, kind, verdict.counters, failure.duration_ms, failure=failure.failure, delay=timedelta(0))
+        return Result(self, kind, after, failed.duration_ms, failure=failed.failure, delay=timedelta(0))
 
     def worker_lost(self, event: Event) -> "Result":
         """Return the result of an attempt that ended with its process. `event` is one of the three kinds of crash."""

@@ -96,7 +96,9 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     if delivery.is_exhausted:
         # After a power failure, the journal can lack a start that the database has counted.
         is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
-        return delivery.worker_lost(Event.CRASH_FOUND) if is_lost else _exhausted(delivery, body)
+        if is_lost:
+            return delivery.worker_lost(Event.CRASH_FOUND)
+        return _reject_exhausted(delivery, body)
     if handler is None:
         return _reject_unhandled(delivery)
 
@@ -175,7 +177,7 @@ def _reject_unhandled(delivery: Delivery) -> Result:
     return _reject(delivery, Cause.NO_HANDLER, error)
 
 
-def _exhausted(delivery: Delivery, body: Body) -> Result:
+def _reject_exhausted(delivery: Delivery, body: Body) -> Result:
     """Dead-letter a message with its stored error. Its limit was lowered, or an earlier move failed."""
     result = delivery.rejected(OutcomeKind.FAILURE, Cause.ATTEMPTS_EXHAUSTED)
     result.reason = FailureReason.MAX_ATTEMPTS_EXCEEDED

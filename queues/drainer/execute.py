@@ -65,21 +65,31 @@ class JobRunner:
 
     def add_interrupted_results(self) -> None:
         """Give each started message that has no result an unsaved one, which the drain loop saves."""
-        known = {result.delivery for result in self.job.recorded + self.job.unsaved}
-        started = [each for each in self.job.deliveries if self.journal.get_state(each.index) is not State.IDLE]
-        self.job.unsaved += [
-            each.interrupted() if each.started_at else each.not_called() for each in started if each not in known
-        ]
+        with_result = {result.delivery for result in self.job.recorded + self.job.unsaved}
+        results = []
+        for delivery in self.job.deliveries:
+            if delivery in with_result or self.journal.get_state(delivery.index) is State.IDLE:
+                continue
+            if delivery.started_at:
+                results.append(delivery.interrupted())
+            else:
+                results.append(delivery.not_called())
+        self.job.unsaved += results
 
     def next_delivery(self, *, first_attempt_only: bool = False) -> Delivery | None:
         """Take the next message that may start, or return None."""
         while self.pending and self.pending[0].row.stream_id in self.stopped_streams:
             self.pending.popleft()
-        if not self.pending or self.should_stop() or (first_attempt_only and self.pending[0].row.attempts):
+        if not self.pending or self.should_stop():
+            return None
+        delivery = self.pending[0]
+        if first_attempt_only and delivery.row.attempts:
             return None
         # The first message of a claim is exempt from the deadline, so that an overloaded drainer still makes progress.
-        is_exempt = self.pending[0].index == 0 or self.pending[0].counters.needs_isolation
-        return self.pending.popleft() if is_exempt or time.monotonic() < self.job.claim.start_by else None
+        is_exempt = delivery.index == 0 or delivery.counters.needs_isolation
+        if is_exempt or time.monotonic() < self.job.claim.start_by:
+            return self.pending.popleft()
+        return None
 
     def run_non_atomic(self, delivery: Delivery) -> None:
         """Call the handler in autocommit mode, then record the result."""
@@ -194,10 +204,12 @@ class JobRunner:
             self.session.check_transaction(is_shared=is_shared)
             return
         # The delete can wait for a lock, which is not the handler's time. PostgreSQL limits its deferred triggers.
-        seconds, delivery.deadline = delivery.deadline - time.monotonic(), None
-        query = delivery.lease.build_record_sql([row.message_id], [], [row.stream_id] if row.stream_id else [])
+        seconds_left = delivery.deadline - time.monotonic()
+        delivery.deadline = None
+        stream_ids = [row.stream_id] if row.stream_id else []
+        query = delivery.lease.build_record_sql(succeeded=[row.message_id], retries=[], stream_ids=stream_ids)
         # If the lease was lost, `record.write` finds that too, and reports it.
-        success.is_deleted = bool(self.session.check_and_query(query, seconds=seconds))
+        success.is_deleted = bool(self.session.check_and_query(query, seconds=seconds_left))
 
     def fail(self, delivery: Delivery, error: BaseException) -> Result:
         """Return the result of a failed attempt. The caller clears the deadline once it has let go of the error.
@@ -205,17 +217,15 @@ class JobRunner:
         Describing an error runs user code, such as `__str__`, properties and classifiers, so the time limit applies.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
-        delivery.deadline = max(delivery.deadline or time.monotonic() + self.time_limit, time.monotonic())
+        deadline = delivery.deadline or time.monotonic() + self.time_limit
+        delivery.deadline = max(deadline, time.monotonic())
         result = delivery.failed(error, classifiers())
         result.exception = error if failure_observer.get() else None
         if result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
             result.may_be_outage = bool(result.timeout) or self.session.is_broken or is_connection_error(error)
             if self.session.is_broken and not delivery.may_repeat:
                 result = delivery.unconfirmed(result)
-        is_unconfirmed = result.kind is OutcomeKind.UNCONFIRMED and delivery.may_repeat
-        state = State.UNCONFIRMED if is_unconfirmed else State.UNRECORDED
-        is_unsent = delivery.is_redelivery and result.kind is OutcomeKind.RELEASED
-        self.journal.set_state(delivery.index, State.STARTING if is_unsent else state)
+        self.journal.set_state(delivery.index, _get_state_after_error(result))
         return result
 
     def call_handler(self, delivery: Delivery) -> Result:
@@ -287,6 +297,15 @@ class JobRunner:
             stream_id = result.delivery.row.stream_id
             if stream_id is not None and not result.lets_stream_continue:
                 self.stopped_streams.add(stream_id)
+
+
+def _get_state_after_error(result: Result) -> State:
+    """Return the journal state of a failed attempt whose result has yet to be recorded."""
+    if result.kind is OutcomeKind.RELEASED and result.delivery.is_redelivery:
+        return State.STARTING  # The connector was not ready, so nothing was sent.
+    if result.kind is OutcomeKind.UNCONFIRMED and result.delivery.may_repeat:
+        return State.UNCONFIRMED
+    return State.UNRECORDED
 
 
 def _reject_after_commit(result: Result) -> Result:

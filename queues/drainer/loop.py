@@ -22,7 +22,7 @@ from queues.drainer.crash_journal import open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, release_unknown_claims
 from queues.drainer.database import Session, build_reset_sql
 from queues.drainer.execute import JobRunner
-from queues.drainer.lanes import Job, Lane
+from queues.drainer.lanes import Claim, Job, Lane
 from queues.drainer.state import Drain, DrainReport
 from queues.drainer.threads import Threads, get_threads
 from queues.drainer.timer import Timer
@@ -232,14 +232,16 @@ class ThreadedDrain(Drain):
         self.schedule()
         if is_idle and self.is_full_poll and not self.queues_to_poll and not self.claims:
             return False
-        self.run_periodic_work()
+        self.run_timers()
         return True
 
     def poll_queues(self, *, is_idle: bool) -> None:
         """Poll the queues that need another poll, or all of them if that is due."""
-        is_exhausted = is_idle and not self.queues_to_poll and not any(lane.due for lane in self.lanes.values())
-        self.is_full_poll = is_exhausted or self.full_poll_timer.is_due()
-        queues = self.queues if self.is_full_poll or self.poll_timer.is_due() else self.queues_to_poll
+        is_out_of_work = is_idle and not self.queues_to_poll and not any(lane.due for lane in self.lanes.values())
+        self.is_full_poll = is_out_of_work or self.full_poll_timer.is_due()
+        queues = self.queues_to_poll
+        if self.is_full_poll or self.poll_timer.is_due():
+            queues = self.queues
         self.queues_to_poll = [queue for queue in queues if self.poll(queue, full=self.is_full_poll)]
 
     def fail(self, error: BaseException) -> None:
@@ -322,13 +324,16 @@ class ThreadedDrain(Drain):
         """
         if self.must_replace_process() and not lane.sends_alerts:
             return False
-        if time.monotonic() < self.ends_at and not self.isolated_jobs and not self.overdue_counts:
+        must_become_idle = time.monotonic() >= self.ends_at or self.isolated_jobs or self.overdue_counts
+        if not must_become_idle:
             return True
         if lane in self.overdue_counts or any(job.claim.lane is lane for job in self.isolated_jobs):
             return False
-        busy = [other for other in self.lanes.values() if len(other.workers) > self.overdue_counts[other]]
-        slowest = max((other.longest_seconds for other in busy), default=0)
-        return max(lane.longest_seconds, OCCUPIED_SECONDS) < min(slowest, self.exit_at - time.monotonic())
+        busy_lanes = [other for other in self.lanes.values() if len(other.workers) > self.overdue_counts[other]]
+        slowest_seconds = max((other.longest_seconds for other in busy_lanes), default=0)
+        seconds_needed = max(lane.longest_seconds, OCCUPIED_SECONDS)
+        seconds_available = min(slowest_seconds, self.exit_at - time.monotonic())
+        return seconds_needed < seconds_available
 
     def create_worker(self, lane: Lane, jobs: deque[Job]) -> Worker:
         return Worker(
@@ -393,7 +398,7 @@ class ThreadedDrain(Drain):
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             self.threads.roll_up_at = time.monotonic() + conf().poll_interval_seconds
 
-    def run_periodic_work(self) -> None:
+    def run_timers(self) -> None:
         """Wake other drainers if there is a backlog, do maintenance and send the heartbeat."""
         if self.backlog_timer.is_due():
             for source in {lane.queue.source for lane in self.lanes.values() if lane.due}:
@@ -403,16 +408,20 @@ class ThreadedDrain(Drain):
             self.roll_up_counters()
         if self.status_timer.is_due() and self.claims:
             oldest = min(self.claims, key=lambda claim: claim.start_by)
-            running = [
-                delivery
-                for job in oldest.jobs
-                for delivery in job.deliveries
-                if delivery.deadline and delivery.started_at
-            ]
-            longest = min(running, key=lambda delivery: delivery.started_at or 0, default=None)
-            message = None
-            if longest and longest.started_at and (seconds := time.time() - longest.started_at) > 1:
-                row = longest.row
-                message = RunningMessage(row.message_id, row.message_type, row.attempts + 1, seconds)
-            heartbeat.beat(self.sources, draining=oldest.lease.queue.source, running=message)
+            heartbeat.beat(self.sources, draining=oldest.lease.queue.source, running=_find_slow_message(oldest))
             self.counter.save()
+
+
+def _find_slow_message(claim: Claim) -> RunningMessage | None:
+    """Return the claim's longest-running message, if its handler started more than a second ago."""
+    slowest = None
+    now = time.time()
+    longest_seconds = 1.0
+    for job in claim.jobs:
+        for delivery in job.deliveries:
+            if delivery.deadline and delivery.started_at and now - delivery.started_at > longest_seconds:
+                slowest = delivery.row
+                longest_seconds = now - delivery.started_at
+    if slowest is None:
+        return None
+    return RunningMessage(slowest.message_id, slowest.message_type, slowest.attempts + 1, longest_seconds)

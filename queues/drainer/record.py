@@ -46,11 +46,14 @@ def write(results: Sequence[Result]) -> None:
 
     # This comes first, because what becomes of a letter depends on whether its message may have been sent.
     recoveries = [_describe_recovery(result) for result in results if result.delivery.row.dead_letter_id]
-    if store and (unconfirmed := [each for each in recoveries if each.outcome is OutcomeKind.UNCONFIRMED]):
+    unconfirmed = [attempt for attempt in recoveries if attempt.outcome is OutcomeKind.UNCONFIRMED]
+    if store and unconfirmed:
         store.settle(unconfirmed)
 
     succeeded, retries = [], []
-    for result in (each for each in results if not each.is_deleted):
+    for result in results:
+        if result.is_deleted:
+            continue
         if result.kind is OutcomeKind.SUCCESS:
             succeeded.append(result.delivery.row.message_id)
         elif result.cause and store:
@@ -60,8 +63,9 @@ def write(results: Sequence[Result]) -> None:
             retries.append(_build_retry(result))
     lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
     write_log(results)
-    if store and (others := [each for each in recoveries if each.outcome is not OutcomeKind.UNCONFIRMED]):
-        store.settle(others)
+    confirmed = [attempt for attempt in recoveries if attempt.outcome is not OutcomeKind.UNCONFIRMED]
+    if store and confirmed:
+        store.settle(confirmed)
 
 
 def _describe_recovery(result: Result) -> RecoveryAttempt:
@@ -178,10 +182,8 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         runs_once=delivery.runs_once,
         is_retry_forbidden=result.is_retry_forbidden,
     )
-    fallbacks = [
-        result.failure and Failure(message=result.failure.message),
-        Failure(message="The failure could not be recorded."),
-    ]
+    without_trace = Failure(message=result.failure.message) if result.failure else None
+    fallbacks = [without_trace, Failure(message="The failure could not be recorded.")]
     while True:
         try:
             with transaction.atomic():

@@ -118,22 +118,9 @@ class Drain:
         circuits.write()
 
         for claim, jobs in list(self.uncollected.items()):
-            saved = record.save([self.excuse_outage(result) for job in jobs for result in job.unsaved])
-            for result in saved:
-                claim.journal.set_state(result.delivery.index, State.IDLE)
-            jobs[0].recorded += saved
-            for job in jobs:
-                job.unsaved = []
-
+            self.save_results(claim, jobs)
             results = [result for job in jobs for result in job.recorded]
-            deliveries = {delivery for job in jobs for delivery in job.deliveries}
-            unstarted = deliveries - {result.delivery for result in results}
-            stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
-            claim.lease.release([delivery.row.message_id for delivery in unstarted], stream_ids)
-            if unstarted:
-                claim.lane.last_claimed = None
-            if stream_ids and claims.ClaimKind.STREAMS not in claim.lane.due:
-                claim.lane.due.append(claims.ClaimKind.STREAMS)
+            self.release_jobs(claim, jobs, results)
 
             self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
             self.counter.add(results)
@@ -144,11 +131,34 @@ class Drain:
                 claim.journal.delete()
                 self.claims.remove(claim)
 
+    def save_results(self, claim: Claim, jobs: list[Job]) -> None:
+        """Save the results that the worker threads have left to the drain loop."""
+        saved = record.save([self.excuse_outage(result) for job in jobs for result in job.unsaved])
+        for result in saved:
+            claim.journal.set_state(result.delivery.index, State.IDLE)
+        jobs[0].recorded += saved  # `collect` reads these jobs together, so any of them can hold the results.
+        for job in jobs:
+            job.unsaved = []
+
+    def release_jobs(self, claim: Claim, jobs: list[Job], results: list[Result]) -> None:
+        """Release the streams of finished jobs, and their messages that have no result."""
+        deliveries = {delivery for job in jobs for delivery in job.deliveries}
+        unstarted = deliveries - {result.delivery for result in results}
+        stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
+        claim.lease.release([delivery.row.message_id for delivery in unstarted], stream_ids)
+        if unstarted:
+            claim.lane.last_claimed = None  # Otherwise the next claim would start after the released messages.
+        if stream_ids and claims.ClaimKind.STREAMS not in claim.lane.due:
+            claim.lane.due.append(claims.ClaimKind.STREAMS)  # The released streams may have more messages.
+
     def excuse_outage(self, result: Result) -> Result:
         """Refund an attempt that an outage can explain, if the drain loop has seen one since the attempt started.
 
         Behind a pooler, the drain loop's connection can survive a restart, so the server's start counts too.
         """
-        if result.may_be_outage and max(get_server_start(), self.outage_at) >= (result.delivery.started_at or 0):
+        if not result.may_be_outage:
+            return result
+        last_outage_at = max(get_server_start(), self.outage_at)
+        if last_outage_at >= (result.delivery.started_at or 0):
             return result.delivery.interrupted(result)
         return result
