@@ -40,8 +40,12 @@ queues_task = partial(
 def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
     """Drain a source for DRAIN_SECONDS, and request another drain if messages remain.
 
-    Slow handlers may occupy all of this worker's processes. So the other sources that it consumes are drained too, and
-    a thread does the work of the ticks that cannot get through.
+    Slow handlers may occupy all of this worker's processes, so that other Celery tasks wait in the broker. This task
+    therefore also drains the worker's other sources, and polls on a thread in place of `tick`.
+
+    Args:
+        source: The table of the inbox, the outbox or the perspectives.
+        is_from_poll: `polling.wake` sent this task, and holds back its next request until this one is acknowledged.
     """
     if is_from_poll:
         get_threads().call_on_drain_loop(partial(polling.acknowledge, source))
@@ -70,7 +74,7 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
 def tick(task: Task, is_from_worker: bool = False) -> None:
     """Wake the sources that have due messages, and run the periodic work that is due.
 
-    Beat sends this task. If beat stops, workers do, so that messages are retried and an alert can report it.
+    Beat sends this task. If beat stops, workers send it, so that messages are retried and an alert can report that.
     """
     if is_from_worker:
         with connect_for_short_queries():

@@ -1,4 +1,8 @@
-"""The interface between the queues and the application that stores dead letters."""
+"""The interface between the queues and the application that stores dead letters.
+
+`queues` does not create dead letters itself. When a message must be dead-lettered, the drainer describes it in a
+`FailedMessage` and calls `DeadLetterStore.move`, in the transaction that records the attempt.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -34,7 +38,7 @@ class FailedMessage:
         blocks_stream: Block the message's stream until the dead letter is resolved.
         may_have_secrets: False if the message need not be read to find secrets that the error quotes.
         runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
-        is_retry_forbidden: The cause is terminal only because the handler is not repeatable.
+        is_retry_forbidden: The cause is terminal only because the handler does not allow automatic recovery.
     """
 
     source: str

@@ -90,6 +90,8 @@ Classifier = Callable[[BaseException], Classification | None]
 
 
 class ErrorAction(StrEnum):
+    """The response that an exception asks for: another attempt, a dead letter or a delay."""
+
     RETRY = "retry"
     TERMINAL = "terminal"
     DELAY = "delay"
@@ -110,8 +112,9 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
     A `Delay` anywhere in the chain takes precedence, then a `Terminal`, then the first classification, starting from
     the outermost exception. Anything else is retried.
 
-    A bug in the code that handles an outage is not an outage. A request counts as not served only if no other request
-    in the chain may have been.
+    Two rules correct a reason that blames a dependency. If a bug, such as a KeyError, occurred while the outage was
+    being handled, the reason is UNKNOWN. If any request in the chain may have been served, such as one that timed out
+    before a fallback was refused, the reason is TRANSPORT_EXCEPTION.
     """
     chain = list(walk(error))
     for exception in chain:
@@ -147,7 +150,7 @@ def _is_bug_in_error_handling(exception: BaseException) -> bool:
 
 def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence[Classifier]) -> bool:
     """Return True if any request in a chain may have been served, such as the one before a refused fallback."""
-    explained: set[int] = set()
+    explained: set[int] = set()  # The IDs of the low-level errors behind the exceptions that are already classified.
     for exception in chain:
         if id(exception) not in explained and (classification := _classify(exception, classifiers)):
             if classification.reason is FailureReason.TRANSPORT_EXCEPTION:
@@ -162,7 +165,8 @@ def unwrap(exception: BaseException) -> Iterator[BaseException]:
     for _ in range(_MAX_WRAPPERS):
         yield error
         context = safe_getattr(error, "__context__")
-        # Without `from`, a wrapper is raised by the function that caught the original. A system call wraps nothing.
+        # Without `from`, an error counts as a wrapper of its context only if the function that caught the context has
+        # raised it. A built-in error, such as that of a system call, is a separate failure even then.
         raised_in = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))][-1:]
         caught_in = safe_getattr(safe_getattr(context, "__traceback__"), "tb_frame")
         is_translated = caught_in in raised_in and type(error).__module__ != "builtins"

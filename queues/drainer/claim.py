@@ -84,6 +84,7 @@ def _report_lost_attempts(deliveries: list[Delivery]) -> None:
 
 def _divide_into_jobs(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
     """Create one job per stream or unordered message, or per commit batch if the handler uses `batch_commit`."""
+    # The messages of a stream share one sequence. Each unordered message has its own, under its index.
     sequences: dict[object, list[Delivery]] = defaultdict(list)
     for delivery in deliveries:
         sequences[delivery.row.stream_id or delivery.index].append(delivery)

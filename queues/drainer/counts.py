@@ -50,6 +50,7 @@ class HandlerCounter:
     def __init__(self) -> None:
         self.counts: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
         self.started_at: float | None = None
+        """When the earliest attempt in `counts` ended, in seconds since the epoch."""
 
     def add(self, results: Iterable[Result]) -> None:
         """Count results that have been committed."""

@@ -43,6 +43,7 @@ class State(IntEnum):
     UNCOMMITTED = ord("U")
     """A `batch_commit` handler has returned, and its batch has yet to be committed."""
     TIMED_OUT = ord("T")
+    """The handler has exceeded its time limit, and the watchdog is ending the process."""
 
 
 class ClaimJournal:

@@ -35,7 +35,7 @@ MAX_JOURNAL_AGE_SECONDS = 3600
 
 
 class StuckHandler(NamedTuple):
-    """Facts about an overdue handler that only its own process has: where it is, and its delivery."""
+    """An overdue handler's stack trace and delivery, which only its own process knows."""
 
     failure: Failure
     delivery: Delivery
@@ -100,7 +100,8 @@ def _record_held(
         if row.was_started:  # The row already includes this attempt, and the result would count it again.
             row_at_claim = row._replace(attempts=row.attempts - 1)
         delivery = Delivery(lease, row_at_claim, handler, limits, crashed_worker=crashed_worker)
-        # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
+        # A stream keeps its lease after the result of one message is recorded. So a message that is still held may
+        # already have its result, in which case its attempts differ from those in the journal.
         if row_at_claim.attempts == entry.attempts[row.message_id]:
             result = _get_result(delivery, entry.states[row.message_id], state_counts)
             if result.timeout and (known := stuck.get(row.message_id)):
@@ -125,7 +126,10 @@ def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
 
 
 def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
-    """Return True if a message that looks unstarted, in a journal from before a restart of the host, may have run."""
+    """Return True if a message may have run although the journal shows no start.
+
+    A restart of the host can lose the latest states of a journal.
+    """
     rows = entry.lease.get_messages(entry.states)
     starts = {entry.states[row.message_id] for row in rows if row.was_started}
     is_redelivery = any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows)

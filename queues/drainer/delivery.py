@@ -62,9 +62,10 @@ class Delivery:
         deadline: While user code is running, the `time.monotonic()` value by which it must return.
         may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
+        has_logged_error: An error was logged while the handler was running.
         event_type: The type of a perspective's event, once its body has been read.
         headers: The headers of the message, or of a hook's letter. Cleared when the handler starts, to save memory.
-        hide_secrets: For a hook, hides the secrets of its letter. Nothing could find those in the hook's own message.
+        hide_secrets: For a dead-letter hook, hides the secrets of its letter, which the hook's own message lacks.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
         crashed_worker: The process that made the attempt, if crash recovery has read the delivery from its journal.
@@ -95,18 +96,21 @@ class Delivery:
         source, row, handler = self.lease.queue.source, self.row, self.handler
         if source == OUTBOX:
             return
-        if handler is None:  # Another build has it. A start is recorded only after a crash, or if it runs once.
+        if handler is None:
+            # The handler's options are unknown. But a start is recorded only for a message that needs isolation or
+            # runs once, so the row tells which of the two applies.
             self.runs_once = row.was_started and not self.counters.needs_isolation
         elif not handler.atomic and self.limits.max_attempts == 1:
             self.runs_once = True
-            # A canary has one attempt even if it is safe to repeat, so the message's own limit decides.
+            # A recovery run first tries a few letters, its canaries, with one attempt each. Their handler may still be
+            # safe to repeat, so the limit with which the message was first sent decides.
             if row.dead_letter_id and row.max_attempts == 1 and (store := dead_letter_store()):
                 limits = conf().get_retry_limits(source, handler, store.get_max_attempts(row.dead_letter_id))
                 self.runs_once = limits.max_attempts == 1
 
     @property
     def is_redelivery(self) -> bool:
-        """True if the message is a connector's recovery."""
+        """True if the message sends a recovered letter back to another system, through a connector."""
         return self.lease.queue.source == OUTBOX and self.row.lane.startswith(CONNECTOR_PREFIX)
 
     @property
@@ -136,7 +140,7 @@ class Delivery:
         return account(self.counters, event, self.limits, may_repeat=self.may_repeat)
 
     def check_for_secrets(self, body: Body | None) -> None:
-        """Take a quick look at the body of a failed message, which usually saves reading it again to mask the error."""
+        """Set `may_have_secrets` while the body is in memory. That usually saves reading it again to mask the error."""
         if body and body.envelope_raw is None and body.recovery is None:
             self.may_have_secrets = mentions_secret(body.event_data + body.metadata)
 
@@ -241,7 +245,11 @@ def _get_outcome_of_error(verdict: Verdict) -> OutcomeKind:
 
 
 def _get_cause(cause: Cause | None, error: BaseException) -> Cause | None:
-    """Make an exchange's last refusal permanent, so that no policy or deploy gives other subscribers more copies."""
+    """Return `Cause.TERMINAL` if `ExchangeRefused` dead-letters the message, and otherwise `cause`.
+
+    When one queue of a RabbitMQ exchange refuses a message, the other queues may have accepted it. Each automatic
+    recovery would send those queues another copy.
+    """
     return Cause.TERMINAL if cause and type(error) is ExchangeRefused else cause
 
 
@@ -253,6 +261,7 @@ class Result:
         kind: The outcome for the delivery log.
         counters: The message's attempts, including this one.
         cause: Why the message is dead-lettered, or None if it is not.
+        reason: The classification of the error, for the `failure_reason` column.
         failure: The error to store. None keeps the error of an earlier attempt.
         exception: The exception behind `failure`. It is kept only in tests, because its frames can hold much memory.
         last_error: For a lost worker, the last error that an earlier attempt reported.
@@ -260,7 +269,7 @@ class Result:
         skip_reason: Set if a projection skipped the event instead of applying it.
         timeout: The error message, if the attempt exceeded its time limit.
         may_be_outage: The attempt lost a database connection or timed out. Only the drain loop can tell whether that
-            was an outage or the message's own doing.
+            was an outage or the message's fault.
         is_deleted: The handler's transaction, which is still open, has already deleted the successful message.
         is_retry_forbidden: The failure is terminal only because of `Delivery.forbids_automatic_recovery`.
     """
@@ -294,7 +303,7 @@ class Result:
             return False
         if self.delivery.lease.queue.source == OUTBOX:
             return conf().holds_outbox_stream(row.message_type)
-        # Only the missing code could say that order does not matter.
+        # Without the handler, its `after_death` option is unknown, so assume that order matters.
         return handler is None or self.cause is Cause.NO_HANDLER or handler.after_death is AfterDeath.HOLD
 
     @property

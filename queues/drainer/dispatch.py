@@ -92,9 +92,11 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     if body is None:  # An operator has removed the message.
         return delivery.released()
     if delivery.is_redelivery and delivery.counters.needs_isolation:
+        # An earlier attempt ended in a crash and may have sent the message, so the message is dead-lettered.
         return delivery.worker_lost(Event.CRASH_FOUND)
     if delivery.is_exhausted:
-        # After a power failure, the journal can lack a start that the database has counted.
+        # After a power failure, the journal can lack a start that the database has counted. A message that runs once
+        # has then used its attempt without storing an error.
         is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
         if is_lost:
             return delivery.worker_lost(Event.CRASH_FOUND)
@@ -116,6 +118,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
 
 
 def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
+    """Return the argument of a dead-letter hook, and arrange for the letter's secrets to be hidden in its errors."""
     letter = hooks.parse_dead_letter(message)
     with suppress(DeadLetterPurged):
         delivery.hide_secrets = letter.read().hide_secrets
@@ -123,6 +126,7 @@ def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
 
 
 def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:
+    """Return the call that applies or skips a perspective's event, or a result if this process cannot apply it."""
     event_type = delivery.event_type = body.message_type
     if event_type is None:
         return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
@@ -171,14 +175,17 @@ def _reject_unhandled(delivery: Delivery) -> Result:
     """Return a result that dead-letters a message for which no worker has a handler."""
     error = f"No worker handles messages of type {delivery.row.message_type}."
     if delivery.counters.has_crashed:
-        # A letter with the cause NO_HANDLER is sent when its handler returns. That handler has already started this
-        # message, and without its options it is unknown whether it may run twice.
+        # A letter with the cause NO_HANDLER is sent once a handler is deployed. But a handler has already started this
+        # message, and without the handler's options it is unknown whether the message may run twice.
         return _reject(delivery, Cause.WORKER_LOST, f"{WORKER_LOST_MESSAGE} {error}")
     return _reject(delivery, Cause.NO_HANDLER, error)
 
 
 def _reject_exhausted(delivery: Delivery, body: Body) -> Result:
-    """Dead-letter a message with its stored error. Its limit was lowered, or an earlier move failed."""
+    """Return a result that dead-letters a message that was claimed with no attempts left, with its stored error.
+
+    This happens if the message's limit has been lowered, or if an earlier move to the dead letters has failed.
+    """
     result = delivery.rejected(OutcomeKind.FAILURE, Cause.ATTEMPTS_EXHAUSTED)
     result.reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
     if delivery.row.failure_reason in set(FailureReason) - {FailureReason.UNKNOWN}:

@@ -29,7 +29,7 @@ class JobRunner:
     """Executes the messages of one job in order. The drain loop releases those that are not started.
 
     Errors of handlers become results. A database error that prevents recording a result is raised. The drain loop then
-    saves the result, or if the database stays unavailable, crash recovery goes by the message's journal state.
+    saves the result, or if the database stays unavailable, crash recovery uses the state in the crash journal.
     """
 
     def __init__(self, job: Job, session: Session, should_stop: Callable[[], bool]) -> None:
@@ -41,11 +41,14 @@ class JobRunner:
         self.time_limit = dispatch.get_time_limit(self.handler)
         self.pending = deque(job.deliveries)
         self.stopped_streams: set[UUID] = set()
+        """The streams whose remaining messages must not start, because an earlier message has not succeeded."""
 
     def run(self) -> None:
+        """Deliver the job's messages until none is left that may start, or the lease is lost."""
         while not self.job.claim.is_abandoned and (delivery := self.next_delivery()):
             try:
-                # The journal would be lost with the host. A start in the database counts the attempt even then.
+                # The crash journal would be lost with the host. These attempts must count even then, so their start
+                # is also recorded in the database.
                 if (delivery.runs_once or delivery.counters.needs_isolation) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
@@ -64,7 +67,7 @@ class JobRunner:
                 self.session.clean_up()
 
     def add_interrupted_results(self) -> None:
-        """Give each started message that has no result an unsaved one, which the drain loop saves."""
+        """After an error, add a result to `job.unsaved` for each started message that has none."""
         with_result = {result.delivery for result in self.job.recorded + self.job.unsaved}
         results = []
         for delivery in self.job.deliveries:
@@ -85,7 +88,7 @@ class JobRunner:
         delivery = self.pending[0]
         if first_attempt_only and delivery.row.attempts:
             return None
-        # The first message of a claim is exempt from the deadline, so that an overloaded drainer still makes progress.
+        # The first message of a claim is exempt from `start_by`, so that an overloaded drainer still makes progress.
         is_exempt = delivery.index == 0 or delivery.counters.needs_isolation
         if is_exempt or time.monotonic() < self.job.claim.start_by:
             return self.pending.popleft()
@@ -102,8 +105,9 @@ class JobRunner:
             delivery.deadline = None
         if result.kind is OutcomeKind.SUCCESS:
             self.journal.set_state(delivery.index, State.SUCCEEDED)
-            # Within a stream, a message is acknowledged before the next one starts. Otherwise a crash could repeat
-            # an earlier message after a later one. A recorded start must also be cleared before another message runs.
+            # The drain loop acknowledges successes in batches, with two exceptions. Within a stream, a message is
+            # acknowledged before the next one starts, or a crash could repeat an earlier message after a later one.
+            # And the recorded start of a message that runs alone must be cleared before another message runs.
             if not self.pending and not self.job.run_alone:
                 self.job.unsaved.append(result)
                 return
@@ -123,7 +127,7 @@ class JobRunner:
         def after_commit() -> None:
             nonlocal committed
             committed = True
-            self.journal.set_state(first.index, State.UNRECORDED)  # Its callbacks may be the cause of a crash.
+            self.journal.set_state(first.index, State.UNRECORDED)  # The handler's callbacks may yet cause a crash.
             first.deadline = time.monotonic() + self.time_limit  # Limits the handler's own on_commit() callbacks.
 
         try:
@@ -186,6 +190,7 @@ class JobRunner:
             self.save(failures)
 
     def call_in_transaction(self, delivery: Delivery, *, is_shared: bool) -> Result:
+        """Call the handler, and turn its error into a result. In a shared transaction, use a savepoint."""
         try:
             with transaction.atomic() if is_shared else nullcontext():
                 result = self.call_handler(delivery)
@@ -200,10 +205,12 @@ class JobRunner:
     def check_transaction(self, success: Result, *, is_shared: bool) -> None:
         """Verify a handler's transaction. The same round trip deletes the message, if nothing has to precede that."""
         delivery, row = success.delivery, success.delivery.row
-        if is_shared or row.dead_letter_id or delivery.deadline is None:  # A letter is locked before its message.
+        # A recovered message cannot be deleted yet, because its dead letter must be locked first.
+        if is_shared or row.dead_letter_id or delivery.deadline is None:
             self.session.check_transaction(is_shared=is_shared)
             return
-        # The delete can wait for a lock, which is not the handler's time. PostgreSQL limits its deferred triggers.
+        # The delete may wait for a lock, which must not count towards the handler's time limit. So the deadline is
+        # cleared, and a statement timeout limits the handler's deferred triggers instead.
         seconds_left = delivery.deadline - time.monotonic()
         delivery.deadline = None
         stream_ids = [row.stream_id] if row.stream_id else []
@@ -229,15 +236,16 @@ class JobRunner:
         return result
 
     def call_handler(self, delivery: Delivery) -> Result:
-        """Call the handler, unless the outcome is certain without it. Raises what it raises.
+        """Call the handler, unless the outcome is certain without it. The handler's exceptions propagate.
 
         This starts the time limit. The caller clears the deadline when no more user code can run.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
-        # In this order, either the watchdog sees that the message is running, or the handler is not called.
+        # The state is set before `is_abandoned` is read. So when the watchdog ends the process, either the journal
+        # shows that the message is running, or the handler is not called.
         call = delivery.not_called() if self.job.claim.is_abandoned else dispatch.prepare(delivery)
         body, delivery.body = delivery.body, None  # The claim may stay in memory much longer than this message runs.
-        if isinstance(call, Result):
+        if isinstance(call, Result):  # The outcome is already certain.
             delivery.check_for_secrets(body)
             self.journal.set_state(delivery.index, State.UNRECORDED)
             return call
@@ -283,10 +291,10 @@ class JobRunner:
     def should_leave_to_drain_loop(self, results: list[Result]) -> bool:
         """Return True if the job should end here, so that the drain loop saves the results on its own connection."""
         if any(result.may_be_outage for result in results):
-            return True
+            return True  # Only the drain loop knows whether there was an outage.
         if self.job.run_alone:  # Its recorded start must be cleared before another message runs.
             return False
-        # A handler could take the last connection just after the check, which an alert must not risk.
+        # A handler could take the last connection just after `must_wait` is read. An alert must not risk that wait.
         return self.session.must_wait or self.job.claim.lane.sends_alerts
 
     def finish(self, results: list[Result]) -> None:

@@ -28,7 +28,7 @@ class Lane:
 
     Attributes:
         handler: None if no worker handles the lane, in which case its overdue messages are dead-lettered.
-        due: The kinds of claim that the last poll found work for. They take turns.
+        due: The kinds of claim (streams, unordered messages) that may find due messages. The kinds take turns.
         ready: Claimed jobs that no worker thread has taken yet.
         workers: The threads that are executing jobs of this lane, or waiting for a connection to do so.
         job_requests: An event for each worker that has got a connection after its job was released. The drain loop
@@ -55,7 +55,7 @@ class Lane:
 
     @property
     def is_atomic(self) -> bool:
-        """True if each of the lane's workers needs a database connection the whole time."""
+        """True if each of the lane's workers needs a database connection for as long as it runs."""
         return self.handler is None or self.handler.atomic
 
     @property

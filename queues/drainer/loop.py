@@ -44,7 +44,7 @@ POOL_CLOSE_DELAY_SECONDS = 5
 RESUME_SECONDS = 2
 """After an error, a drain whose handlers are still running claims again once this time has passed without another."""
 OCCUPIED_SECONDS = 1
-"""A lane whose claims last longer is worth serving quicker lanes beside, even though the drain is about to end."""
+"""A drain that must become idle keeps serving quick lanes only beside a lane whose claims last longer than this."""
 
 
 def drain(
@@ -61,7 +61,7 @@ def drain(
         sources: The source tables to drain. The first is polled first.
         seconds: Stop claiming after this time. None means no limit.
         should_stop: Once it returns True, running handlers finish and the other claimed messages are released.
-        on_backlog: Called with a source, at most once a second, if more of it is due than this process can start.
+        on_backlog: Called with a source, at most once a second, if more messages are due than this process can start.
         only: Leave the other queues of these sources alone.
         max_memory_kb: Start no more handlers once the process's peak resident memory exceeds this many kilobytes.
 
@@ -115,6 +115,7 @@ def drain_inline(
 
 
 def _prepare(sources: Sequence[str]) -> None:
+    """Validate the sources, recover the messages of crashed drains, and bring the subscriptions up to date."""
     if unknown := set(sources) - set(SOURCES):
         raise ValueError(f"Unknown source {unknown.pop()!r}. Choose from {', '.join(SOURCES)}.")
     recover_crashed_drains()
@@ -153,12 +154,15 @@ class ThreadedDrain(Drain):
         """Jobs that must run alone, and are waiting for the other workers to finish."""
         self.isolated_worker: Future[object] | None = None
         self.error: BaseException | None = None
+        """The error that has stopped the claiming. `fail` sets it, and `resume` clears it."""
         self.failed_at = math.inf
         self.resume_at = math.inf
         self.overdue_counts: Counter[Lane] = Counter()
+        """The number of overdue handlers in each lane that has any."""
         self.exit_at = math.inf
         """While a handler is overdue, the time at which the process exits even if others are still running."""
         self.queues_to_poll: list[Queue] = []
+        """The queues that the next iteration polls, even if no poll is due."""
         self.is_full_poll = False
         self.poll_timer = Timer(POLL_SECONDS)
         self.full_poll_timer = Timer(1)
@@ -190,6 +194,7 @@ class ThreadedDrain(Drain):
         return self.must_replace_process() and not job.run_alone and not job.claim.lane.sends_alerts
 
     def run(self) -> DrainReport:
+        """Repeat `step` until the drain has ended. After an error, wait for the running handlers and raise it."""
         # A wake-up is for the first source. Start on it before spending time on the others.
         self.queues_to_poll = [queue for queue in self.queues if queue.source == self.sources[0]]
         while True:
@@ -231,12 +236,12 @@ class ThreadedDrain(Drain):
         self.resume()
         self.schedule()
         if is_idle and self.is_full_poll and not self.queues_to_poll and not self.claims:
-            return False
+            return False  # Even a full poll has found nothing to claim.
         self.run_timers()
         return True
 
     def poll_queues(self, *, is_idle: bool) -> None:
-        """Poll the queues that need another poll, or all of them if that is due."""
+        """Poll the queues that need another poll, or all queues if a timer is due or no work is left."""
         is_out_of_work = is_idle and not self.queues_to_poll and not any(lane.due for lane in self.lanes.values())
         self.is_full_poll = is_out_of_work or self.full_poll_timer.is_due()
         queues = self.queues_to_poll
@@ -294,8 +299,9 @@ class ThreadedDrain(Drain):
             self.isolated_worker = self.start_worker(lane, self.create_worker(lane, jobs).run_alone)
 
     def schedule_lane(self, lane: Lane) -> None:
-        """Claim messages for a lane if it may, and start workers for its ready jobs."""
+        """Claim messages for a lane if `may_claim` allows that, and start workers for its ready jobs."""
         idle_workers = count_idle_workers(lane, self.lanes.values(), self.pool_size)
+        # The worker behind each request has a connection and is waiting for a job, so that job needs no new worker.
         job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
         if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers + len(job_requests))):
             self.fill_lane(lane, limit)
@@ -315,10 +321,11 @@ class ThreadedDrain(Drain):
         watchdog.arm_backstop(self.claims)
 
     def may_claim(self, lane: Lane) -> bool:
-        """Return True unless the process must become idle, and the lane is what keeps it from that.
+        """Return True if the drain may claim more messages for a lane.
 
-        It must become idle when its time is up, before a job runs alone, and when a handler is overdue. As long as a
-        slower lane occupies it anyway, a lane is still served. The slowest never is, so they end one after the other.
+        The process must become idle when the drain's time is up, before a job runs alone, and when a handler is
+        overdue. It has to wait for its slowest busy lane anyway, so meanwhile it keeps claiming for quicker lanes.
+        The slowest lane gets no new messages, and so the lanes end one after another.
 
         Above the memory limit, any handler could be the one that leaks, so only alerts are still sent.
         """
@@ -351,6 +358,7 @@ class ThreadedDrain(Drain):
         return worker
 
     def reap_workers(self) -> None:
+        """Remove the finished workers from their lanes, and pass their errors to `fail`."""
         for lane in self.lanes.values():
             for worker in [worker for worker in lane.workers if worker.done()]:
                 lane.workers.remove(worker)
@@ -393,7 +401,7 @@ class ThreadedDrain(Drain):
             )
 
     def roll_up_counters(self) -> None:
-        """Roll up one batch, at most once per poll interval. The drain loop can do nothing else meanwhile."""
+        """Roll up only one batch of counter rows per poll interval, because doing so blocks the drain loop."""
         if time.monotonic() >= self.threads.roll_up_at:
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             self.threads.roll_up_at = time.monotonic() + conf().poll_interval_seconds

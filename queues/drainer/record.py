@@ -32,6 +32,8 @@ log = get_logger(__name__)
 def write(results: Sequence[Result]) -> None:
     """Write results of one lease in the current transaction. Locks dead letters, then streams, then messages.
 
+    If a message is the recovery of a dead letter, `store.settle` also updates that letter with the result.
+
     Raises:
         LeaseLost: A message is no longer held under the lease. The caller must roll back.
     """
@@ -44,7 +46,8 @@ def write(results: Sequence[Result]) -> None:
     if any(result.kind is not OutcomeKind.SUCCESS for result in results):  # `lease.record` locks them for successes.
         lease.lock_streams(stream_ids)
 
-    # This comes first, because what becomes of a letter depends on whether its message may have been sent.
+    # Unconfirmed recoveries are settled before their messages are dead-lettered again, because a letter's next state
+    # depends on whether its message may have been sent.
     recoveries = [_describe_recovery(result) for result in results if result.delivery.row.dead_letter_id]
     unconfirmed = [attempt for attempt in recoveries if attempt.outcome is OutcomeKind.UNCONFIRMED]
     if store and unconfirmed:
@@ -265,7 +268,7 @@ def _should_log(result: Result, mode: str) -> bool:
 def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
     row, started_at, failure = result.delivery.row, result.delivery.started_at, result.failure
     if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
-        # The log outlives the message, without which its secrets cannot be recognised.
+        # Secrets can be recognised only while the message exists, and the log outlives the message.
         failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])
     worker = result.delivery.crashed_worker or WorkerIdentity(heartbeat.get_instance_id(), conf().generation)
     return {

@@ -59,7 +59,9 @@ class Drain:
         """The perspectives whose catch-up, if they have one, needs no step before the next full poll."""
         self.claims: set[Claim] = set()
         self.finished: deque[Job] = deque()
+        """The jobs that have ended. Worker threads append to this deque, and `collect` empties it."""
         self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
+        """The jobs that `collect` has taken from `finished`, but has yet to save and release."""
         self.report = DrainReport()
         self.counter = HandlerCounter()
         self.outage_at = -math.inf
@@ -68,7 +70,9 @@ class Drain:
     def poll(self, queue: Queue, *, full: bool) -> bool:
         """Find the lanes of a queue that have due messages. Return True if the queue needs another poll.
 
-        Each poll first admits a batch of new and changed streams, which makes them claimable. More may remain.
+        Each poll first makes one batch of new and changed streams claimable. Another poll is needed if more may remain,
+        or if a perspective's catch-up can take another step.
+
         A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
         """
         has_more = self.advance_catch_up(queue, full=full)
@@ -152,9 +156,10 @@ class Drain:
             claim.lane.due.append(claims.ClaimKind.STREAMS)  # The released streams may have more messages.
 
     def excuse_outage(self, result: Result) -> Result:
-        """Refund an attempt that an outage can explain, if the drain loop has seen one since the attempt started.
+        """Treat a failure as an interruption if it may be due to a database outage, and one has occurred meanwhile.
 
-        Behind a pooler, the drain loop's connection can survive a restart, so the server's start counts too.
+        Behind a connection pooler, the drain loop's connection can survive a restart of PostgreSQL. So the time at
+        which the server started also counts as an outage.
         """
         if not result.may_be_outage:
             return result

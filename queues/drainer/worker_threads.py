@@ -1,4 +1,4 @@
-"""How many worker threads a lane may have, and what each of them does.
+"""The worker threads that execute a lane's jobs, and the limits on their number.
 
 A worker takes jobs from a deque and appends them to another when they have finished. The drain loop fills the first
 deque and empties the second, so the two threads need no lock.
@@ -41,7 +41,7 @@ def count_idle_workers(lane: Lane, all_lanes: Collection[Lane], pool_size: int) 
 
 @dataclass(frozen=True, kw_only=True)
 class Worker:
-    """One turn of a worker thread.
+    """One turn of a worker thread, in which it takes jobs of one lane for up to TURN_SECONDS.
 
     Attributes:
         jobs: The jobs to execute. Other workers of the lane may take from the same deque.
@@ -85,8 +85,8 @@ class Worker:
     def connect_and_request_job(self, session: Session) -> None:
         """Connect before taking a job, because non-atomic handlers can occupy the whole pool for minutes.
 
-        Meanwhile, the drain loop releases the job to other processes. The worker then keeps its connection and
-        requests another job. Otherwise its lane could lose every turn to those handlers.
+        During a long wait, the drain loop releases the waiting job to other processes. The worker then keeps its new
+        connection and requests another job. Otherwise its lane could lose every turn to those handlers.
         """
         started = time.monotonic()
         session.connection.ensure_connection()

@@ -39,6 +39,7 @@ class ClaimedMessage(NamedTuple):
     """A message's row without its body.
 
     Attributes:
+        attempts: With `delays`, `releases` and `suspect`, a stored value of `AttemptCounters`, which explains them.
         suspect: The message may have caused a crash, and `attempts` includes one provisional attempt for it.
         was_started: `attempts` includes an attempt whose start was recorded but whose result was not.
     """
@@ -107,7 +108,7 @@ def find_outgoing(message: MessageIdentity) -> ClaimedMessage | None:
 
 def delete_outgoing(message_id: UUID) -> bool:
     """Delete an outbox message as published, whatever its lease. Return False if it is gone. Needs a transaction."""
-    # This locks the stream first, and ends its wait for the message's next attempt.
+    # This locks the message's stream first, and stops the stream from waiting for the message's next attempt.
     execute("SELECT queues_run_now_wh_outbox(%s)", [message_id])
     return bool(fetch_value("SELECT queues_record_wh_outbox(%s, '[]')", [uuid_array([message_id])]))
 
@@ -208,5 +209,6 @@ class Lease:
         self.release([message_id for (message_id,) in messages], [stream_id for (stream_id,) in streams])
 
     def _call(self, function: str, *params: Any) -> Any:
+        """Call the SQL function `queues_<function>_<source>` with the queue's name, the token and `params`."""
         statement = f"SELECT queues_{function}_{self.queue.source}(%s, %s{', %s' * len(params)})"
         return fetch_value(statement, [self.queue.name, self.token, *params])
