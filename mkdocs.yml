@@ -80,5 +80,6 @@ nav:
       - reference/glossary.md
   - Design:
       - architecture.md
+      - sql.md
       - guarantees.md
       - performance.md

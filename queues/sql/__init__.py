@@ -1,7 +1,6 @@
 """Render the `.sql` files, which define the functions, views and triggers that `queues.setup.definitions` installs.
 
-The three work tables (inbox, outbox and perspective events) need nearly identical functions. A file that contains
-`{{work}}` is therefore a template, and is rendered once per table with its `{{placeholders}}` filled in.
+`docs/sql.md` explains the templates, every placeholder, the lock order and the planner workarounds.
 """
 
 import re
@@ -40,9 +39,7 @@ FILES = [
     "stalls.sql",
 ]
 
-# Planner settings for functions that run for every message. A queue can grow from empty to millions of rows before
-# its statistics are updated, so cached plans and sequential scans are unsafe. Bitmap scans are disabled because they
-# read every matching index entry even when only the first row is needed.
+# The value of `{{planned}}`.
 PLANNER_SETTINGS = (
     " SET plan_cache_mode = force_custom_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off"
 )
@@ -81,16 +78,7 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "bytes": "coalesce(w.envelope_bytes, 0)",
     },
 }
-"""Placeholder values for each work table. Expressions refer to the work row as `w`.
-
-- `work`, `id`: the table name and its primary key column.
-- `type`: the value that selects the handler.
-- `bytes`: the payload size.
-- `queue`: the row's queue name in `wh_streams`.
-- `in_queue`: an extra condition that restricts rows to the queue `p_queue`.
-- `lane`: the unit of pausing and fair scheduling. `lanes` describes it in SQL comments.
-- `has_unordered`: whether the table can contain rows without a stream.
-"""
+"""The placeholder values for each work table."""
 
 
 def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
@@ -104,7 +92,6 @@ CONSTANTS = {
     "all_streams": f"'{ALL_STREAMS}'::uuid",
     "catching_up": str(CATCHING_UP),
     "hook_prefix": f"'{hooks.PREFIX}'",
-    # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
     "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
 }
 

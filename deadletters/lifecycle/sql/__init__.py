@@ -5,7 +5,7 @@
 - `triage/` counts, edits, archives and deletes letters.
 - `recovery/` sends letters again, and records the outcomes.
 
-See `queues.sql` for how the files are rendered.
+`docs/sql.md` explains the templates, every placeholder, the lock order and the planner workarounds.
 """
 
 import json
@@ -232,21 +232,7 @@ SNAPSHOTS: Mapping[str, Mapping[str, str]] = {
     }
     for table, names in WORK_TABLES.items()
 }
-"""`WORK_TABLES` with the placeholders for dead-lettering and recovery added.
-
-In `move.sql`, `g` is the work row and `b` is its stored event:
-
-- `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the letter's columns.
-- `snapshot`: the value of `source_row`.
-- `from_event`: the join to the event store, if any.
-- `blocks_stream`: whether a letter blocks its stream by default.
-
-In `emit.sql`, `l` is the letter and `r` is the row rebuilt from its snapshot:
-
-- `restored`, `restored_values`: the columns restored from the snapshot, and their values.
-- `body`, `body_values`, `restore_raw`: the payload columns, their values and the exact bytes.
-- `defaults`: values for columns that an imported letter's snapshot lacks.
-"""
+"""`WORK_TABLES` with the placeholders for dead-lettering and recovery added."""
 
 
 def render_definitions() -> str:
