@@ -4,10 +4,12 @@
 -- leased through its wh_streams row, which keeps the stream in order. An unordered message is leased on its own row.
 --
 -- Common arguments: p_queue is the queue's name in wh_streams, and p_token identifies the lease.
--- Lock order: dead letters, circuits, streams by ID, messages.
 --
--- Lanes are compared as row ranges, such as (lane, scheduled_for) >= (...). Only the lane index fits such a condition.
--- With outdated statistics, the planner could otherwise choose an index that reads the rows of every lane.
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds. Two workarounds recur here:
+-- - Lanes are compared as row ranges, such as (lane, scheduled_for) >= (...). Only the lane index fits such a condition.
+--   With outdated statistics, the planner could otherwise choose an index that reads the rows of every lane.
+-- - "version > 0" is always true. It admits the partial index wh_streams_due. Lookups of one stream leave it out, so that
+--   they cannot scan that index instead of using the stream's key.
 
 -- The columns that a claim returns. Bodies are loaded separately.
 CREATE VIEW queues_claimed_{{work}} AS
@@ -18,8 +20,8 @@ SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type
        {{bytes}} AS body_bytes, w.started_at IS NOT NULL AS was_started
   FROM {{work}} w;
 
--- Ends the lease on streams that the caller has locked, and copies the lane and due time of their next message.
--- An empty stream is deleted unless it is blocked. A later message creates it again through its arrival.
+-- Ends the lease on streams that the caller has locked, and gives each stream the lane and due time of its next
+-- message. An empty stream is deleted unless it is blocked. The arrival of a later message creates it again.
 --
 -- p_generation: if given, a stream whose next message is reserved for another build is postponed, so that it does not
 -- stay ahead of the streams that this build can run.
@@ -29,6 +31,7 @@ BEGIN
     IF cardinality(p_streams) = 0 THEN
         RETURN;
     END IF;
+    -- Both writes repeat "= ANY (p_streams)", so that their joins cannot read every stream of the queue.
     WITH heads AS (
         SELECT s.stream_id, h.lane, h.due_at, h.lane IS NULL AND s.held_by IS NULL AS is_finished
           FROM wh_streams s
@@ -65,6 +68,7 @@ BEGIN
     IF EXISTS (SELECT FROM wh_arrivals WHERE queue = p_queue) THEN
         v_arrivals := queues_admit_arrivals(p_queue, p_limit, v_now);
     END IF;
+    -- The lane is always NULL here. Ordering by it matches wh_streams_due, which avoids sorting all the due streams.
     v_streams := ARRAY(
         SELECT s.stream_id FROM wh_streams s
          WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= v_now AND s.version > 0 AND s.lease_token IS NULL
@@ -75,8 +79,9 @@ BEGIN
     RETURN v_arrivals = p_limit OR cardinality(v_streams) = p_limit;
 END $$;
 
--- Returns up to p_limit lanes that contain messages, in order, starting at p_start. Takes one index lookup per lane,
--- however many messages it contains. Locks nothing.
+-- Returns up to p_limit lanes that contain messages, in order, starting at p_start. Locks nothing.
+--
+-- The recursive queries are skip scans, with one index lookup per lane. SELECT DISTINCT would read every message.
 CREATE FUNCTION queues_list_lanes_{{work}}(p_queue text, p_start text, p_limit integer) RETURNS SETOF text
 LANGUAGE sql STABLE{{planned}} AS $$
     WITH RECURSIVE unordered(lane) AS (
@@ -124,9 +129,11 @@ BEGIN
           ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT 1)) due;
 END $$;
 
--- Returns how many of p_limit messages may be claimed from a lane: none while it is paused or its circuit is open, and
--- one if it is time to probe the circuit. No other drainer then probes it for p_lease. A perspective must be running.
--- Locks: the circuit, or queues_claim_lock.
+-- Returns how many messages may be claimed from a lane, which is normally p_limit.
+--
+-- Returns 0 if the lane is paused, its circuit is open or its perspective is not running. Returns 1 if an open circuit
+-- is due for a trial message. No other drainer then gets a trial for p_lease.
+-- Locks: the circuit (outbox), or the advisory lock queues_claim_lock (perspectives). It waits for neither.
 CREATE FUNCTION queues_claim_limit_{{work}}(p_lane text, p_limit integer, p_lease interval) RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -152,8 +159,10 @@ BEGIN
     RETURN FOUND::integer;
 END $$;
 
--- Returns the drainers whose expired leases must be left alone. For p_lease after the server has started, these are the
--- ones that have not been back yet. They could not renew their leases, and may know what became of their messages.
+-- Returns the drainers whose expired leases must not be taken over yet, because PostgreSQL has just restarted.
+--
+-- Drainers could not renew their leases while the server was down, and may still have results to record. So a drainer
+-- that has sent no heartbeat since the restart keeps its messages until p_lease after the restart.
 CREATE FUNCTION queues_absent_drainers_{{work}}(p_lease interval) RETURNS uuid[] LANGUAGE plpgsql AS $$
 BEGIN
     IF clock_timestamp() >= pg_postmaster_start_time() + p_lease THEN
@@ -162,10 +171,12 @@ BEGIN
     RETURN ARRAY(SELECT instance_id FROM wh_service_instances WHERE last_heartbeat_at < pg_postmaster_start_time());
 END $$;
 
--- Appends the attempts of messages whose lease has expired to the delivery log. Call it before they are counted.
+-- Appends the attempts of messages whose lease has expired to the delivery log. Call it before
+-- queues_count_expired_{{work}}, which changes the columns that it reads.
 --
--- Most starts are recorded only in the crash journal, so the entry says that the attempt may not have started. After a
--- crash, every start is recorded in the row. Such a message without a start was only claimed, and gets no entry.
+-- Most starts are recorded only in the crash journal, so without started_at, the entry says that the attempt may not have
+-- started. But once a message has been through a crash, each of its starts sets started_at. If such a message has no
+-- started_at, it was only claimed, and gets no entry.
 --
 -- p_log_mode: the DELIVERY_LOG setting. A 0.5.0 worker passes none and writes its own entries, so nothing is logged.
 -- Locks nothing.
@@ -207,8 +218,9 @@ $$;
 -- Records a refunded attempt for inbox messages whose previous claim was revoked or has expired. Messages that already
 -- have an attempt are left unchanged.
 --
--- That claim's worker may have called the handler, and only the message's instance_id shows this. The new claim replaces
--- that value and its release clears it, so without the attempt, queues_cancel would report that the message never ran.
+-- The previous worker may have called the handler, and the message's instance_id is the only evidence of that. A new
+-- claim overwrites instance_id, and a release clears it. Without the attempt, queues_cancel would then report that the
+-- message never ran.
 -- The caller has locked the messages.
 CREATE FUNCTION queues_count_lost_claims_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w SET attempts = w.attempts + 1, releases = w.releases + 1
@@ -217,10 +229,10 @@ $$;
 
 -- Claims up to p_limit unordered messages of a lane for p_lease, and returns them, oldest first.
 --
--- p_generation: the drainer's build. Messages that are reserved for another build are left.
+-- p_generation: the drainer's build. Messages that are reserved for another build are skipped.
 -- p_overdue: how long a message must have been due.
--- p_after_due, p_after_position: start after this message. Until the next vacuum, the index entries of a drained
--- backlog all lie before it.
+-- p_after_due, p_after_position: start after the message with this due time and position. This skips the index entries
+-- of deleted messages, which remain until the next vacuum.
 -- p_log_mode: see queues_log_expired_{{work}}.
 -- Locks: the circuit, then messages. Locked rows are skipped.
 CREATE FUNCTION queues_claim_unordered_{{work}}(
@@ -272,10 +284,12 @@ BEGIN
 END $$;
 
 -- Claims streams whose next message is in a lane, and returns up to p_limit of their messages in position order. Each
--- stream contributes up to p_per_stream consecutive messages of the lane. The other arguments are as above.
+-- stream contributes up to p_per_stream consecutive messages of the lane. For the other arguments, see
+-- queues_claim_unordered_{{work}}.
 --
--- One statement locks the streams and the next reads their messages. With a single snapshot, a message that commits in
--- between, or one that is recovered with its old position, could be overtaken.
+-- One statement locks the streams, and the next reads their messages with a new snapshot. A single statement would miss
+-- a message that commits between its snapshot and its lock, such as a recovered message with its old position. Later
+-- messages could then overtake that message.
 --
 -- Inbox messages can be cancelled, so they are also locked, and marked with p_instance. See queues_cancel.
 -- Locks: the circuit, then streams, then messages. Locked rows are skipped.
@@ -312,9 +326,14 @@ BEGIN
         END IF;
         v_examined := v_examined + cardinality(v_candidates);
 
-        -- A message that cannot run also stops those behind it. Under an expired lease, the message that can have been
-        -- running is the first one, even if an operator has stopped it since. In the inbox, was_claimed tells whether
-        -- the lease covered that message. An unclaimed message must not be updated, because cancel() may have locked its row.
+        -- Read the first messages of each candidate stream. The five results are:
+        --   v_messages: the messages that can run. A message that cannot run also stops the later ones in its stream.
+        --   v_streams: the streams of those messages.
+        --   v_expired: the first message of each stream whose lease has expired. Only that message can have been running,
+        --     even if an operator has stopped it since. An inbox message is included only if the lease covered it
+        --     (was_claimed). An unclaimed message must not be updated, because cancel() may have locked its row.
+        --   v_claimed_before: the inbox messages of v_messages whose previous claim was revoked or has expired.
+        --   v_postponed: the streams whose first message is ready, but is locked by another transaction.
         SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
                array_agg(m.message_id) FILTER (
                    WHERE s.lease_token IS NOT NULL AND m.number = 1 AND (m.was_claimed OR NOT v_is_cancellable)),
@@ -363,7 +382,7 @@ BEGIN
      WHERE w.{{id}} = ANY ((SELECT v_messages)::uuid[]) AND (v_is_cancellable OR w.started_at IS NOT NULL);
 END $$;
 
--- Returns those of p_messages that are held under the lease, directly or through their stream. Locks nothing.
+-- Returns those of p_messages that are leased with p_token, directly or through their stream. Locks nothing.
 CREATE FUNCTION queues_leased_messages_{{work}}(p_queue text, p_token uuid, p_messages uuid[])
 RETURNS SETOF queues_claimed_{{work}} LANGUAGE sql STABLE AS $$
     SELECT c.* FROM queues_claimed_{{work}} c
@@ -373,7 +392,9 @@ RETURNS SETOF queues_claimed_{{work}} LANGUAGE sql STABLE AS $$
      ORDER BY c.position
 $$;
 
--- Locks those of p_streams that are held under the lease, in ID order, and returns them.
+-- Locks those of p_streams that are leased with p_token, in ID order, and returns them.
+--
+-- The lateral subquery looks up each stream by key. A plain join could read every stream of the queue.
 CREATE FUNCTION queues_lock_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS uuid[]
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -385,7 +406,7 @@ BEGIN
                   FOR UPDATE) s);
 END $$;
 
--- Releases messages and streams without counting an attempt. Those that are no longer held are left unchanged.
+-- Releases messages and streams without counting an attempt. Rows that are no longer leased with p_token do not change.
 -- Locks: streams, then messages.
 CREATE FUNCTION queues_release_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
@@ -403,7 +424,9 @@ BEGIN
 END $$;
 
 -- Extends the lease to p_lease from now, and returns the number of streams and messages renewed. Locked rows are
--- skipped: their result is being recorded.
+-- skipped, because their result is being recorded.
+--
+-- "= ANY (ARRAY(...))" runs each locking subquery once. With IN, a nested loop could repeat it for every row of the table.
 CREATE FUNCTION queues_renew_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[], p_lease interval)
 RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE

@@ -1,14 +1,18 @@
--- Recording the start and the result of an attempt on {{work}}. Dead-lettering is done by the dead-letter store.
+-- Recording the start and the result of an attempt on {{work}}. Dead-lettering is in
+-- deadletters/lifecycle/sql/arrival/move.sql.
+--
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
 -- Deletes successful messages and schedules others for another attempt.
 --
 -- p_succeeded: the messages to delete. A recovered message stops blocking its stream.
--- p_retries: an array of objects with the columns listed below. The counters are absolute, and due_in_ms counts from
--- the database clock. Unless `failed` is true, the stored error is kept, and only the subjects of failure_detail are used.
+-- p_retries: an array of objects, whose keys are the columns of jsonb_to_recordset below. The counters are new totals,
+--     not increments. due_in_ms is the delay from now, on the database clock. Unless `failed` is true, the message keeps
+--     its stored error, and only the subjects of failure_detail are used.
 -- p_token: the lease of unordered messages. If NULL, leases are not checked.
 -- p_streams: the streams whose lease the caller has verified and locked in this transaction.
--- Returns the number of messages written. If that is too few, the lease was lost and the caller must roll back.
--- Locks: messages.
+-- Returns the number of messages written. If any is missing, the lease was lost and the caller must roll back.
+-- Locks: messages, then the streams that it unblocks. The caller has already locked those streams.
 CREATE FUNCTION queues_record_{{work}}(
     p_succeeded uuid[], p_retries jsonb, p_token uuid DEFAULT NULL, p_streams uuid[] DEFAULT NULL
 ) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
@@ -33,13 +37,14 @@ BEGIN
         PERFORM queues_unblock_streams(v_blocks);
     END IF;
     IF v_deleted > 0 THEN
-        -- The delete trigger has counted these rows as removed.
+        -- The delete trigger has counted these rows as removed. Count them as succeeded instead.
         INSERT INTO queues_counter_deltas (source, succeeded, removed) VALUES ('{{work}}', v_deleted, -v_deleted);
     END IF;
     IF p_retries = '[]' THEN
         RETURN v_deleted;
     END IF;
 
+    -- The UPDATE selects its rows by these keys. With only the join, it could read the whole table.
     v_retried := ARRAY(SELECT r.message_id FROM jsonb_to_recordset(p_retries) AS r(message_id uuid));
     UPDATE {{work}} w
        SET attempts = r.attempts, delays = r.delays, releases = r.releases, suspect = r.suspect IS TRUE,
@@ -69,9 +74,11 @@ END $$;
 -- Counts an attempt before its handler is called. Used for messages that run alone after a crash, and for
 -- non-atomic handlers with one attempt.
 --
--- p_runs_once: the handler is one of the latter. The message stops being a suspect, whose start could be refunded.
--- Returns false if the lease was lost. Locks: the stream, so that an operator who revokes its lease sees the attempt
--- and can refund it; then the message.
+-- p_runs_once: the handler is non-atomic and has one attempt. If the message is a suspect, its provisional attempt is
+--     refunded and it stops being a suspect, because a suspect's start could be refunded later.
+-- Returns false if the lease was lost.
+-- Locks: the stream (shared), then the message. An operator who revokes the stream's lease waits for the first lock, and
+-- so sees the attempt and can refund it.
 CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid, p_runs_once boolean DEFAULT false)
 RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
 DECLARE

@@ -2,8 +2,10 @@
 --
 -- Each dead letter that blocks a stream has a row in queues_stream_blocks, and wh_streams.held_by names the earliest.
 -- A stream's blocks change only while its wh_streams row is locked.
+--
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
--- The due time of stopped messages and blocked streams. Not 'infinity', which many clients cannot represent.
+-- The due time of stopped messages and blocked streams. Many clients cannot represent 'infinity'.
 CREATE FUNCTION queues_never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT timestamptz '9000-01-01 00:00:00+00'
 $$;
@@ -66,6 +68,9 @@ $$;
 -- p_streams: array of {queue, stream_id, held_by}, where held_by is the letter's id.
 -- Returns the number of blocks removed.
 -- Locks: blocked streams in key order.
+--
+-- plan_cache_mode overrides a caller's force_custom_plan, which would plan the statements again for each block.
+-- Sequential scans are off so that a plan that was cached for empty tables still looks up each row by key.
 CREATE FUNCTION queues_unblock_streams(p_streams jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
 LANGUAGE plpgsql SET plan_cache_mode = auto SET enable_seqscan = off AS $$
 DECLARE
@@ -80,6 +85,7 @@ BEGIN
          WHERE s.queue = v_block.queue AND s.stream_id = v_block.stream_id AND s.held_by IS NOT NULL FOR UPDATE;
         CONTINUE WHEN NOT FOUND;
         DELETE FROM queues_stream_blocks b WHERE b.dead_letter_id = v_block.held_by;
+        -- Even without a row in queues_stream_blocks, the letter blocks the stream if held_by names it.
         CONTINUE WHEN NOT FOUND AND v_first_letter <> v_block.held_by;
         UPDATE wh_streams s
            SET held_by = (SELECT b.dead_letter_id FROM queues_stream_blocks b

@@ -1,4 +1,6 @@
 -- Triggers for the queue table {{work}}, which let any client write it with plain SQL.
+--
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
 -- A NULL due time means now. Replacing it here keeps the claim query a simple index range.
 CREATE FUNCTION queues_default_due_time_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -23,20 +25,25 @@ END $$;
 CREATE TRIGGER queues_after_insert_{{work}} AFTER INSERT ON {{work}}
     REFERENCING NEW TABLE AS inserted FOR EACH STATEMENT EXECUTE FUNCTION queues_after_insert_{{work}}();
 
--- On delete: updates the counters. A stream sleeps until its first message is due, so deleting a delayed message
--- records an arrival that makes drainers check the stream again. The next trigger does so when a due time is advanced.
+-- On delete: updates the counters, and records an arrival if drainers must check the message's stream again. A stream
+-- is not claimed until its first message is due, so deleting a delayed message can make the stream due earlier.
+--
+-- Sequential scans are off because a plan that was cached while wh_streams was empty would read that whole table for
+-- each deleted message.
 CREATE FUNCTION queues_after_delete_{{work}}() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 BEGIN
     INSERT INTO queues_counter_deltas (source, removed) SELECT '{{work}}', count(*) FROM deleted HAVING count(*) > 0;
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM deleted w
      WHERE w.stream_id IS NOT NULL AND (w.scheduled_for > clock_timestamp() OR (
-           -- Not deleted by a drainer, so the stream's next message may now be in another lane.
+           -- Without a lease, no drainer will reschedule the stream, whose next message may be in another lane.
            SELECT s.lease_token IS NULL FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id));
     RETURN NULL;
 END $$;
 CREATE TRIGGER queues_after_delete_{{work}} AFTER DELETE ON {{work}}
     REFERENCING OLD TABLE AS deleted FOR EACH STATEMENT EXECUTE FUNCTION queues_after_delete_{{work}}();
+
+-- When a message of a stream becomes due earlier: records an arrival, so that drainers check the stream again.
 CREATE FUNCTION queues_after_reschedule_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO wh_arrivals (queue, stream_id) SELECT {{queue}}, w.stream_id FROM (SELECT NEW.*) w;

@@ -1,9 +1,14 @@
 -- Dead-letter the messages of {{work}}. Start reading at deadletters_move_{{work}}, at the end, which calls each step.
 --
--- A session caches plans, possibly while the tables are empty, so every row is looked up by its key: either with
--- "= ANY (array)" or with "LATERAL (... LIMIT 1)".
+-- A "move" is a JSON object that names one message and describes its failure. To "reopen" a letter is to record a new
+-- failure on the existing letter of a message, instead of creating a second letter.
+--
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- A connection may cache a plan while the tables are empty, and a plain join would then read a whole table for each move.
+-- So every row is looked up by its key: either with "= ANY (array)" or with "LATERAL (... LIMIT 1)".
 
--- Locks the letters that the messages may reopen, and those that have one of the ids proposed for new letters.
+-- Locks the letters that the messages may reopen, and any letter that already has one of p_proposed_ids, the ids that
+-- the caller proposes for new letters.
 --
 -- Returns their ids. Locks: letters in id order.
 CREATE FUNCTION deadletters_lock_letters_{{work}}(p_message_ids uuid[], p_proposed_ids uuid[]) RETURNS uuid[]
@@ -21,9 +26,11 @@ BEGIN
                SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = candidate.id LIMIT 1 FOR UPDATE) l);
 END $$;
 
--- Returns the messages that should block their stream. By default, a message taken from a blocked stream blocks it too.
+-- Locks the streams that the moves will block, and returns the ids of the messages that block them.
 --
--- Locks: their streams in key order.
+-- A move's blocks_stream decides. If it is NULL, the message blocks its stream if that is the table's default, or if the
+-- stream is already blocked.
+-- Locks: those streams in key order.
 CREATE FUNCTION deadletters_lock_streams_{{work}}(p_moves jsonb) RETURNS uuid[]
 LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
@@ -38,7 +45,8 @@ BEGIN
          WHERE m.blocks_stream IS NOT FALSE AND w.stream_id IS NOT NULL
            AND coalesce(m.blocks_stream, {{blocks_stream}} OR (
                SELECT s.held_by FROM wh_streams s WHERE s.queue = w.queue AND s.stream_id = w.stream_id) IS NOT NULL)
-           -- The stream of a run only orders its messages. See deadletters_emit_redeliveries.
+           -- Imported letters without a stream share one while a run sends them. That stream only keeps them in
+           -- order, and is never blocked. See deadletters_emit_redeliveries.
            AND (SELECT l.origin IS NOT NULL AND l.stream_id IS NULL FROM wh_dead_letters l
                  WHERE l.dead_letter_id = w.dead_letter_id) IS NOT TRUE
          ORDER BY w.queue, w.stream_id
@@ -49,7 +57,7 @@ BEGIN
     RETURN v_blocking;
 END $$;
 
--- Returns the messages that the caller may move; see deadletters_move_{{work}} for the arguments.
+-- Locks the messages that the caller may move, and returns their ids. See deadletters_move_{{work}} for the arguments.
 --
 -- Locks: those messages in id order.
 CREATE FUNCTION deadletters_lock_messages_{{work}}(
@@ -74,10 +82,11 @@ END $$;
 -- A message reopens the letter that it was recovered from, or else the letter with its message id. A new letter gets
 -- the id of the purged letter that the message was recovered from, or else the proposed id, unless that is in use.
 --
--- p_letters: the result of deadletters_lock_letters_{{work}}. The result has these keys in addition:
+-- p_letters: the result of deadletters_lock_letters_{{work}}.
+-- The returned "completed moves" have these additional keys:
 --     is_new: the letter does not exist yet.
 --     item_id: the run item that sent the message, if any.
---     message_type: the letter's.
+--     message_type: the letter's message type.
 CREATE FUNCTION deadletters_complete_moves_{{work}}(p_moves jsonb, p_message_ids uuid[], p_letters uuid[]) RETURNS jsonb
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -107,6 +116,7 @@ BEGIN
                            WHEN cardinality(p_letters) > 0
                            THEN (SELECT f.dead_letter_id FROM deadletters_find_letters('{{work}}', ARRAY[m.source_id]) f)
                       END AS id
+               -- Without OFFSET 0, the planner would copy this lookup into both uses of existing.id, and run it twice.
                OFFSET 0) existing
          WHERE m.source_id IN (SELECT unnest(p_message_ids))) completed);
 END $$;
@@ -142,6 +152,9 @@ END $$;
 -- Opens the existing letters of completed moves again, with their new failure. The caller has locked the letters.
 --
 -- Raises unique_violation if two messages belong to the same letter.
+--
+-- The planner settings leave only a hash join between the letters and the moves. The planner does not know the size of
+-- the batch, and a nested loop would compare every letter with every move.
 CREATE FUNCTION deadletters_reopen_letters_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql{{by_key}} SET enable_nestloop = off SET enable_mergejoin = off AS $$
@@ -199,7 +212,8 @@ BEGIN
         AND l.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}};
 END $$;
 
--- Ends the recoveries of imported letters, whose outbox rows only refer to them. See deadletters_refuse.
+-- Handles the outbox rows that were sending imported letters back to their source. Such a row only refers to its letter,
+-- so its failure does not reopen the letter. It ends the recovery as refused instead; see deadletters_refuse.
 --
 -- Returns {message id: letter id} for these rows. The caller has locked the messages and their letters.
 CREATE FUNCTION deadletters_refuse_{{work}}(p_moves jsonb, p_message_ids uuid[], p_now timestamptz) RETURNS jsonb
@@ -233,14 +247,14 @@ END $$;
 --     dead_letter_id: the id for a new letter. Another is generated if it is in use.
 --     attempts: the total number of attempts. Defaults to the row's.
 --     include_stored_error: add the error and detail that the row has stored.
---     is_held: a new letter starts with a person's hold.
+--     is_held: a new letter starts as held by an operator.
 --     blocks_stream: block the message's stream. Defaults to {{blocks_stream}}, or true if it is already blocked.
 -- p_lease_token: move only the messages that are leased with this token, directly or through their stream.
 -- p_force: without a token, also move messages that another instance has leased.
 --
 -- Returns the ids of each moved message and its letter. A message that is gone or leased elsewhere is omitted.
 -- Raises unique_violation, and moves nothing, if a concurrent transaction has used one of the letter ids.
--- Locks: letters in id order, then the streams to block, then messages, then occurrences and items.
+-- Locks: letters in id order, then the streams to block, then messages, then as deadletters_record_failures.
 CREATE FUNCTION deadletters_move_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_lease_token uuid, p_force boolean, p_now timestamptz
 ) RETURNS TABLE (source_id uuid, dead_letter_id uuid) LANGUAGE plpgsql{{planned}} AS $$
@@ -276,7 +290,7 @@ BEGIN
     END IF;
 
     DELETE FROM {{work}} w WHERE w.{{id}} = ANY (v_message_ids);
-    -- The delete trigger has counted the messages as removed.
+    -- The delete trigger has counted the messages as removed. Count them as dead-lettered instead.
     INSERT INTO queues_counter_deltas (source, dead_lettered, removed)
     VALUES ('{{work}}', cardinality(v_message_ids), -cardinality(v_message_ids));
     RETURN QUERY SELECT * FROM jsonb_to_recordset(v_moves) AS m(source_id uuid, dead_letter_id uuid)

@@ -1,8 +1,9 @@
 -- The public functions that dead-letter messages, and the steps that move.sql, broker.sql and connectors.sql share.
 --
--- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
 
--- Appends a message's stored error to the caller's, unless it is empty or the same.
+-- Appends a message's stored error to p_error, unless the stored error is empty or the same.
 CREATE FUNCTION deadletters_join_errors(p_error text, p_stored_error text) RETURNS text
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN nullif(p_stored_error, '') IS NULL OR p_stored_error = p_error THEN p_error
@@ -24,8 +25,8 @@ $$;
 
 -- Returns the letters of the given messages of one source.
 --
--- Each lookup is an ordered range scan with sorting disabled. That forces the unique index on the source id,
--- whatever the statistics say and however bloated the index is.
+-- Each lookup is an ordered range scan with sorting disabled, which only the unique index on the source id can provide.
+-- With an equality, outdated statistics or a bloated index could make the planner scan another index and filter its rows.
 CREATE FUNCTION deadletters_find_letters(p_source text, p_source_ids uuid[]) RETURNS TABLE (dead_letter_id uuid)
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
@@ -39,8 +40,9 @@ END $$;
 
 -- Returns the letters of p_failures that deadletters_apply_policies may have to change.
 --
--- A new letter is inserted as open and with the end of its first delay, which is usually right. New letters of one kind
--- (see WAIT_KEY_SQL) and with the same ETA get the same decision, so checking one of them is enough.
+-- A new letter is inserted as open, with next_recovery_at at the end of its first delay, so it usually needs no change.
+-- New letters with the same fingerprint, wait key (see WAIT_KEY_SQL) and ETA get the same decision, so only the first of
+-- them is checked. A reopened letter, or a new letter that is like no other, is returned without a check.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -137,9 +139,9 @@ END $$;
 --
 -- p_failures: array of objects, one per letter, with these keys. Only the first two are required.
 --     dead_letter_id, is_new: the letter, and whether it was created.
---     failure_detail: the letter's, from which the subjects are taken.
+--     failure_detail: the letter's failure detail, from which the subjects are taken.
 --     item_id: the run item that sent the message.
---     last_reported_error, import_key: for the occurrence.
+--     last_reported_error, import_key: stored in the occurrence.
 --     recovered_number: with an import_key, the occurrence whose recovery has failed, if any.
 --     token_cycle: the cycle in which the message failed, if that may be earlier than the letter's.
 -- Locks: the streams of given-up letters, then subjects, occurrences and items. The caller has locked the letters.

@@ -1,3 +1,8 @@
+-- Put the messages of dead letters back into {{work}}, find them there, and remove them if a recovery is cancelled.
+--
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
+
 -- Inserts the messages of dead letters into {{work}}, at their original positions and in a new delivery cycle.
 --
 -- A letter without a source_row (written by another system) gets the column defaults and a new position.
@@ -6,7 +11,7 @@
 -- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Other sources are ignored.
 --     original_id is the message id before the payload was edited. The caller has locked the letters.
 -- p_generation: the only build that may handle the messages, or NULL for any.
--- Returns the ids of the letters inserted. A letter is omitted if its message is already queued.
+-- Returns the ids of the letters whose message was inserted. A letter is omitted if its message is already queued.
 CREATE FUNCTION deadletters_emit_{{work}}(p_messages jsonb, p_generation text, p_now timestamptz)
 RETURNS SETOF uuid LANGUAGE sql AS $$
     INSERT INTO {{work}} AS w (
@@ -32,7 +37,8 @@ $$;
 
 -- Returns a letter's message in {{work}}; see deadletters_queued_message. Takes no locks.
 --
--- If another copy of an imported message fails, the row of its recovery stays for a while. A later one then counts.
+-- A letter can have several rows: if another copy of an imported message fails, the row of the earlier recovery stays
+-- for a while. The row with the highest cycle is returned.
 CREATE FUNCTION deadletters_queued_message_{{work}}(p_letter uuid)
 RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
     SELECT w.cycle, w.attempts - w.releases, w.scheduled_for, w.error,
@@ -52,7 +58,8 @@ LANGUAGE plpgsql AS $$
 DECLARE
     v_deleted uuid[];
 BEGIN
-    -- A drainer claims a stream without locking its messages, so even a stream that has only just arrived needs a lock.
+    -- A drainer may claim a stream without locking its messages, so only the stream's lock keeps the drainer away.
+    -- A stream whose arrival has not been admitted has no row to lock yet, so create that row.
     INSERT INTO wh_streams (queue, stream_id, due_at, version)
     SELECT DISTINCT {{queue}}, w.stream_id, p_now, 1 FROM {{work}} w
      WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND w.stream_id IS NOT NULL
@@ -60,7 +67,8 @@ BEGIN
      ORDER BY 1, 2
         ON CONFLICT DO NOTHING;
 
-    -- MATERIALIZED keeps the planner from locking a stream before it has checked the message.
+    -- MATERIALIZED checks the messages first. Otherwise the planner could evaluate the locking EXISTS before the other
+    -- conditions, and lock the streams of unrelated messages. The array then looks up the chosen messages by key.
     WITH unleased AS MATERIALIZED (
         SELECT w.{{id}} AS id, {{queue}} AS queue, w.stream_id FROM {{work}} w
          WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE

@@ -1,20 +1,25 @@
 -- Recover dead letters, in this order: lock them, check them, queue their messages, mark them as recovering and, once
 -- a handler has succeeded, as recovered.
 --
--- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
 
 -- Returns dead letters to their queues, at their original positions and with their attempts reset. Deduplication
 -- does not apply. An edited payload is sent under the message id of its version.
 --
 -- A letter that is locked, or that the database rejects, is reported and does not affect the others.
 --
--- p_requests: array of {dead_letter_id, item_id, run_id, cycle, row_version, include_held, confirmed_at} in stream order.
---     Only the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
---     when a user started the item's run. If the run has a chosen destination, each request has it as destination.
+-- p_requests: array of objects in stream order, with these keys. Only the first is required.
+--     dead_letter_id: the letter.
+--     item_id, run_id: the run item that sends the letter, and its run.
+--     cycle, row_version: the values that the letter must still have.
+--     include_held: send the letter even if it is held.
+--     confirmed_at: when a user started the run.
+--     destination: the destination that was chosen for the run, if any.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
 --     A build retry runs only on the build p_generation. rejections.sql decides whether a letter may be sent.
 -- Returns one row per request. outcome is 'sent' or a rejection; error_code is a SQLSTATE.
--- Locks: letters in id order, the lock of the pauses (shared), then the new messages, then occurrences.
+-- Locks: letters in id order, the advisory lock of the recovery pauses (shared), the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
     p_requests jsonb, p_actor text, p_kind text DEFAULT 'manual', p_generation text DEFAULT NULL,
     p_now timestamptz DEFAULT clock_timestamp()
@@ -75,7 +80,7 @@ DECLARE
     v_sources text[];
     v_sent uuid[] := '{}';
 BEGIN
-    -- A new pause waits for this transaction, and then takes back what it has queued.
+    -- A new pause waits for this transaction, and then cancels the recoveries that this transaction has queued.
     PERFORM pg_advisory_xact_lock_shared(hashtext('deadletters.recovery_pauses'));
     SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
            array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
@@ -161,7 +166,8 @@ BEGIN
            ON l.edited_version IS NOT NULL AND l.origin IS NULL;
 END $$;
 
--- Records on the locked letters p_sent, and on their latest occurrences, that their messages have been queued.
+-- Marks the letters p_sent as recovering, and records the send on their latest occurrences. The caller has locked the
+-- letters. Only a scheduled recovery that no operator has requested counts against the policy's limit (v_counted).
 --
 -- p_messages: rows of deadletters_check_requests.
 CREATE FUNCTION deadletters_mark_recovering(
@@ -223,7 +229,8 @@ DECLARE
     v_skip_reason text;
     v_count integer := 0;
 BEGIN
-    -- Drainers usually pass one letter, and statements on a single key can reuse their plans.
+    -- Drainers usually pass one letter, and statements on a single key can reuse their plans. Sequential scans are off so
+    -- that a plan that was cached for empty tables does not read them in full later.
     FOR v_letter IN SELECT unnest(p_dead_letters) ORDER BY 1 LOOP
         v_skip_reason := p_skip_reasons ->> v_letter::text;
         SELECT l.current_item_id, l.occurrence_count INTO v_item, v_number
@@ -238,6 +245,7 @@ BEGIN
                skip_reason = v_skip_reason, recovery_ended_at = p_now
          WHERE o.dead_letter_id = v_letter AND o.number = v_number
            AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome IN ('timed_out', 'redelivered'));
+        -- IS TRUE keeps the planner from scanning a partial index on the state, instead of looking up the letter's items.
         UPDATE deadletters_recovery_items i
            SET state = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                reason = coalesce(v_skip_reason, ''), ended_at = p_now, delayed_until = NULL

@@ -1,6 +1,7 @@
 -- Send the items of recovery runs and record their outcomes.
 --
--- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
+-- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
 
 -- Records the outcomes of sent items. A late outcome replaces only a timeout or an unconfirmed redelivery.
 --
@@ -11,6 +12,7 @@ DECLARE
     v_states jsonb := (
         SELECT jsonb_object_agg(o.item_id, o.state) FROM jsonb_to_recordset(p_outcomes) AS o(item_id uuid, state text));
 BEGIN
+    -- The array selects the items by key. With outdated statistics, a join with p_outcomes could take quadratic time.
     UPDATE deadletters_recovery_items i
        SET state = v_states ->> i.item_id::text, reason = '', ended_at = p_now, delayed_until = NULL
      WHERE i.item_id = ANY (ARRAY(SELECT jsonb_object_keys(v_states)::uuid))
@@ -26,14 +28,14 @@ CREATE FUNCTION deadletters_hash_edit(p_letter uuid) RETURNS bytea LANGUAGE sql 
 $$;
 
 -- Returns the value that letters share if they would make the same call at p_destination. See connectors/celery/calls.py.
--- It is NULL unless the letter is a task of Celery, django.tasks or a remote source, and for a letter of a stream.
+-- Returns NULL if the letter has a stream, or is not a task of Celery, django.tasks or a remote source.
 CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination text) RETURNS uuid
 LANGUAGE sql STABLE AS $$
     SELECT md5(CASE
            WHEN p_letter.stream_id IS NOT NULL THEN NULL
            WHEN p_letter.origin ? 'call' THEN ROW(
                 p_letter.source_table, p_destination, p_letter.origin ->> 'call',
-                -- Such a task does not continue its workflow again.
+                -- A task that has already continued its workflow does not do so again, so it makes a different call.
                 p_letter.origin ? 'linked_tasks' AND p_letter.metadata -> 'headers' ? 'deadletters-workflow-sent',
                 CASE WHEN p_letter.edited_version IS NOT NULL THEN deadletters_hash_edit(p_letter.dead_letter_id) END)::text
                 -- Calls that are scheduled for different times must neither replace nor wait for each other.
@@ -52,8 +54,10 @@ CREATE FUNCTION deadletters_recovered_by(p_letter uuid) RETURNS jsonb LANGUAGE s
      ORDER BY o.number DESC LIMIT 1
 $$;
 
--- Keeps the groups of these items from being held until the transaction ends. Returns false, without waiting,
--- if another transaction is doing that. KEY SHARE conflicts only with FOR UPDATE, so the groups' counts can still change.
+-- Locks the failure groups of these items, so that a new hold on one of the groups waits for this transaction.
+--
+-- Returns false, without waiting, if another transaction has locked a group FOR UPDATE, as it does to save a hold.
+-- KEY SHARE conflicts only with FOR UPDATE, so the groups' counts can still change.
 CREATE FUNCTION deadletters_lock_item_groups(p_items uuid[]) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_groups uuid[] := ARRAY(
@@ -71,6 +75,8 @@ BEGIN
 END $$;
 
 -- Skips items. p_skipped: array of {item_id, outcome, error_code}. Locks: the items.
+--
+-- v_items and IS TRUE make the UPDATE look up the items by key, instead of scanning a partial index of all waiting items.
 CREATE FUNCTION deadletters_skip_items(p_skipped jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_items uuid[] := ARRAY(SELECT s.item_id FROM jsonb_to_recordset(p_skipped) AS s(item_id uuid));
@@ -99,7 +105,7 @@ DECLARE
                  ORDER BY i.is_canary DESC, i.position LIMIT p_limit) i
          CROSS JOIN LATERAL deadletters_get_rejection(
                i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind, p_run, p_now) c
-         -- The earlier letter of a stream may be next in this run, and a pause ends.
+         -- These two rejections are temporary: this run may be about to send the blocking letter, and a pause ends.
          WHERE c.rejection NOT IN ('stream_blocked', 'recovery_paused'));
 BEGIN
     PERFORM deadletters_skip_items(v_skipped, p_now);
@@ -141,7 +147,7 @@ BEGIN
            array_agg(r.dead_letter_id) FILTER (WHERE r.outcome = 'sent' AND r.source = 'wh_outbox')
       INTO v_sent, v_skipped, v_sources, v_outgoing
       FROM deadletters_recover_batch(v_requests, p_actor, p_kind, p_generation, p_now) r;
-    -- Few messages have an ETA. Leaving out the others only keeps this object small.
+    -- v_etas maps an item to its message's ETA. Few messages have one, and the filter only keeps the object small.
     SELECT jsonb_object_agg(t.item_id, t.due_at) INTO v_etas
       FROM unnest(v_outgoing) AS letter(id), deadletters_get_latest_token(letter.id) t WHERE t.due_at IS NOT NULL;
 
@@ -158,6 +164,8 @@ END $$;
 -- restarts when its message is due.
 --
 -- Returns the number of items updated. Locks: the items.
+--
+-- "= ANY" and IS TRUE make the UPDATE look up the items by letter, instead of scanning a partial index of all sent items.
 CREATE FUNCTION deadletters_settle_delayed(p_letters uuid[]) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_count integer;

@@ -1,7 +1,11 @@
 -- Select letters for automatic recovery.
+--
+-- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
 -- Locks and returns up to p_limit open letters that are due for a check, most overdue first. Skips locked letters,
 -- and those whose recovery is paused.
+--
+-- p_requested_only: return only the letters whose recovery an operator has requested.
 CREATE FUNCTION deadletters_due_letters(
     p_limit integer, p_now timestamptz DEFAULT clock_timestamp(), p_requested_only boolean DEFAULT false
 ) RETURNS SETOF uuid LANGUAGE sql AS $$
@@ -9,7 +13,8 @@ CREATE FUNCTION deadletters_due_letters(
       FROM wh_dead_letters l
      WHERE l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at <= p_now
        AND (NOT p_requested_only OR l.operator_disposition = {{Disposition.RETRY_NOW}})
-       AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause('') p)  -- Saves the scan.
+       -- This condition is evaluated once. If all sources are paused, it saves reading and rejecting every due letter.
+       AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause('') p)
        AND NOT (SELECT p.is_paused FROM deadletters_get_recovery_pause(l.source_table) p)
      ORDER BY l.next_recovery_at, l.dead_letter_id
      LIMIT p_limit FOR UPDATE SKIP LOCKED
@@ -25,6 +30,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
     WITH workers AS (
         SELECT metadata, last_heartbeat_at FROM wh_service_instances WHERE last_heartbeat_at > p_now - p_worker_timeout
     ), handlers AS MATERIALIZED (
+        -- The types that live workers handle. MATERIALIZED computes this list once, apart from the join with the letters.
         SELECT h.perspective, h.type #>> '{}' AS type, max(w.last_heartbeat_at) AS reported_at
           FROM workers w
          CROSS JOIN LATERAL (
@@ -38,13 +44,16 @@ CREATE FUNCTION deadletters_lock_newly_handled(
         SELECT l.dead_letter_id
           FROM handlers h
           JOIN wh_dead_letters l
-            ON left(l.message_type, 200) = left(h.type, 200)  -- Matches the index.
+            ON left(l.message_type, 200) = left(h.type, 200)  -- The expression in wh_dead_letters_no_handler.
            AND l.message_type = h.type AND coalesce(l.perspective_name, '') = h.perspective
          WHERE l.cause = 'no_handler' AND l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at IS NULL
            AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
          ORDER BY l.dead_lettered_at, l.dead_letter_id
     )
-    -- Deciding comes after sorting, so that it stops at the limit.
+    -- The candidates are MATERIALIZED so that deadletters_decide runs after the sort, and stops at the limit. Otherwise
+    -- the planner could call it for every candidate before sorting.
+    -- The array and IS TRUE make the outer query look up the chosen letters by key. With IN and a plain condition, it
+    -- could scan a partial index of all open letters.
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (ARRAY(
            SELECT c.dead_letter_id FROM candidates c
