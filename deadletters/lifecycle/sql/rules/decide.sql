@@ -1,21 +1,103 @@
--- The one decision: may a letter be sent now, why not, and what ends the wait? The scheduler, automatic runs, pages and
--- alerts all call deadletters_decide. Its steps follow in order, and only the pause changes the result of an earlier one.
+-- Decide whether a letter may be sent now and, if not, why it waits and what ends the wait. Every feature that needs the
+-- answer calls deadletters_decide, so that no two features disagree. Its steps are the functions that follow it:
 --
--- The steps take these records:
---     p_letter: a row of the query in deadletters_decide, with the letter's restriction, policy and pause.
---     p_run, p_gate: the results of deadletters_get_waiting_run and deadletters_get_gate (letter_runs.sql), or all NULL.
---     p_schedule: the result of deadletters_get_schedule.
+--     1. Read the letter.                4. Choose when the scheduler checks the letter next.
+--     2. Compute its schedule.           5. Replace the decision if recovery is paused.
+--     3. Choose the decision.            6. Explain the decision, or list the changes to save.
+--
+-- A *run* sends a set of letters. Policies send the due letters of a group and source through one shared run, called the
+-- *gate* here, which sends only one test letter (a *canary*) a minute until the error clears. See recovery/gate.py.
 --
 -- Only deadletters_apply_policies takes locks. "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not
 -- choose while statistics are out of date.
+
+-- The next four views have no rows. They declare the types of the steps' arguments, because every view is also a row type,
+-- and queues/setup/definitions.py does not install CREATE TYPE. They read no table, so they cannot block a migration.
+-- Queries fill these types by position, so keep their columns in the same order.
+
+-- A letter with its restriction, policy and pause. See deadletters_read_letter.
+CREATE VIEW deadletters_step_letter AS
+SELECT NULL::uuid AS id,
+       -- Columns of DeadLetter (models/letters.py).
+       NULL::text AS source_table,
+       NULL::integer AS recovery_status,
+       NULL::integer AS operator_disposition,
+       NULL::uuid AS held_by_group,
+       NULL::text AS stored_hold_reason,
+       NULL::timestamptz AS next_recovery_at,
+       NULL::timestamptz AS due_since,
+       NULL::integer AS recovery_attempts,
+       NULL::timestamptz AS last_recovery_at,
+       NULL::timestamptz AS first_dead_lettered_at,
+       -- Computed by deadletters_read_letter.
+       NULL::timestamptz AS delay_starts_at,
+       NULL::boolean AS is_imported,
+       NULL::boolean AS is_waiting,               -- The letter is open or held.
+       NULL::boolean AS is_released_or_reopened,  -- An operator has done so since the latest failure and send.
+       NULL::boolean AS can_be_sent,              -- There is a queue to send the letter to.
+       NULL::boolean AS has_stream,
+       NULL::boolean AS has_build,                -- The build in which the message failed is known.
+       NULL::boolean AS has_item,                 -- The letter has a RecoveryItem in some run.
+       NULL::boolean AS has_outdated_group,       -- Its fingerprint is about to be replaced, so its group may change.
+       NULL::boolean AS is_simulated,             -- The caller has passed p_policies.
+       NULL::boolean AS is_policy_pending,        -- A changed policy has yet to reach every letter.
+       -- From deadletters_get_restriction (restrictions.sql).
+       NULL::text AS restriction,
+       NULL::text AS hold_reason,
+       NULL::integer AS own_disposition,
+       NULL::uuid AS group_id,
+       NULL::uuid AS holding_group,
+       NULL::boolean AS is_muted,
+       -- From deadletters_evaluate_policy (policies.sql).
+       NULL::bigint AS policy_id,
+       NULL::boolean AS is_automatic,
+       NULL::boolean AS awaits_handler,
+       NULL::integer AS max_recoveries,
+       NULL::integer AS first_delay_seconds,
+       NULL::boolean AS retries_after_deploy,
+       NULL::boolean AS awaits_error,
+       -- From deadletters_get_recovery_pause (pauses.sql).
+       NULL::boolean AS is_paused,
+       NULL::timestamptz AS resumed_at
+ WHERE false;
+
+-- The run, other than a gate, that will send the letter, or all NULL. See deadletters_get_waiting_run (letter_runs.sql).
+CREATE VIEW deadletters_step_run AS
+SELECT NULL::uuid AS run_id,
+       NULL::timestamptz AS starts_at,
+       NULL::boolean AS is_build_retry,           -- A deploy has started the run.
+       NULL::boolean AS is_paused,
+       NULL::boolean AS has_paused_itself,
+       NULL::boolean AS is_duplicate              -- The letter waits for a newer identical call.
+ WHERE false;
+
+-- The latest gate of the letter's group and source, or all NULL. See deadletters_get_gate (letter_runs.sql).
+CREATE VIEW deadletters_step_gate AS
+SELECT NULL::uuid AS run_id,                      -- NULL if the run has ended.
+       NULL::boolean AS is_paused,
+       NULL::timestamptz AS interrupted_at,       -- When the run was last paused, or the recovery schedule disabled.
+       NULL::timestamptz AS opened_at,            -- When a success last opened the gate.
+       NULL::timestamptz AS next_canary_at,
+       NULL::boolean AS has_letter,               -- The letter waits in the run.
+       NULL::boolean AS is_duplicate              -- The letter waits for a newer identical call.
+ WHERE false;
+
+-- When, and how many more times, the letter's policy would send it. See deadletters_get_schedule.
+CREATE VIEW deadletters_step_schedule AS
+SELECT NULL::timestamptz AS due_at,               -- NULL if the policy would not send the letter.
+       NULL::boolean AS is_due,
+       NULL::integer AS sends_left,               -- NULL if only an operator or a deploy sends the letter.
+       NULL::boolean AS is_out_of_time,           -- By its next send, the letter will have waited for MAX_WAIT.
+       NULL::boolean AS is_unscheduled            -- The letter has no next_recovery_at, so the scheduler will not find it.
+ WHERE false;
 
 -- Decides what happens to each letter next, without changing it. LetterDecision (policies/decisions.py) describes the
 -- results. A recovered or unconfirmed letter does not wait, and its decision is NULL.
 --
 -- p_reschedule: compute the end of the delay again, instead of trusting the letter's next_recovery_at.
--- p_policies: for a simulation; see policies.sql. A simulation does not wait for a letter's group.
+-- p_policies: for a simulation; see policies.sql. A simulation does not wait for a letter to be grouped.
 -- p_is_enabled: the recovery schedule is enabled.
--- p_is_saving: return the changes for deadletters_apply_policies, which gives a time to a letter that has none.
+-- p_is_saving: return the changes for deadletters_apply_policies instead of the explanation.
 -- p_max_age_days: see deadletters_is_too_old. It affects only the explanation.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL,
@@ -24,122 +106,154 @@ CREATE FUNCTION deadletters_decide(
     dead_letter_id uuid, decision text, may_send boolean, run_id uuid, next_recovery_at timestamptz, explanation jsonb, changes jsonb
 ) LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
-    v_letter record;
-    v_run record;
-    v_gate record;
-    v_schedule record;
+    v_letter deadletters_step_letter;
+    v_run deadletters_step_run;
+    v_gate deadletters_step_gate;
+    v_schedule deadletters_step_schedule;
 BEGIN
     FOR v_letter IN
-        SELECT * FROM unnest(p_letters) AS requested(id)
-         CROSS JOIN LATERAL deadletters_read_letter(requested.id, p_policies) l
-         CROSS JOIN LATERAL deadletters_get_restriction(requested.id, p_now, p_policies)
-         CROSS JOIN LATERAL deadletters_evaluate_policy(l.facts, p_policies)
-         CROSS JOIN LATERAL deadletters_get_recovery_pause(l.source_table)
+        SELECT l.* FROM unnest(p_letters) AS requested(id)
+         CROSS JOIN LATERAL deadletters_read_letter(requested.id, p_now, p_policies) l
     LOOP
-        SELECT * INTO v_run FROM deadletters_get_waiting_run(v_letter.id, p_now) WHERE v_letter.is_waiting AND v_letter.has_item;
-        SELECT * INTO v_gate FROM deadletters_get_gate(v_letter.group_id, v_letter.source_table, v_letter.id)
+        -- Most letters have never been in a run, so has_item saves the search for one.
+        SELECT r.run_id, r.starts_at, r.is_build_retry, r.is_paused, r.has_paused_itself, r.is_duplicate INTO v_run
+          FROM deadletters_get_waiting_run(v_letter.id, p_now) r
+         WHERE v_letter.is_waiting AND v_letter.has_item;
+        SELECT g.run_id, g.is_paused, g.interrupted_at, g.opened_at, g.next_canary_at, g.has_letter, g.is_duplicate INTO v_gate
+          FROM deadletters_get_gate(v_letter.group_id, v_letter.source_table, v_letter.id) g
          WHERE v_letter.is_waiting AND v_letter.max_recoveries IS NOT NULL;
         v_schedule := deadletters_get_schedule(v_letter, v_gate, p_now, p_reschedule, p_is_saving);
 
         dead_letter_id := v_letter.id;
-        decision := CASE WHEN NOT v_letter.is_waiting THEN deadletters_decide_by_status(v_letter, p_now) ELSE coalesce(
-            deadletters_decide_by_run(v_letter, v_run, p_is_enabled),
-            deadletters_decide_by_restriction(v_letter),
-            deadletters_decide_by_policy(v_letter, v_schedule, p_is_enabled),
-            deadletters_decide_by_turn(v_letter, v_gate, v_schedule, p_is_enabled)) END;
-        run_id := coalesce(v_run.run_id, CASE WHEN deadletters_is_at_gate(decision, v_schedule.is_due) THEN v_gate.run_id END);
+        IF v_letter.is_waiting THEN
+            decision := coalesce(
+                deadletters_decide_by_run(v_letter, v_run, p_is_enabled),
+                deadletters_decide_by_restriction(v_letter),
+                deadletters_decide_by_policy(v_letter, v_schedule, p_is_enabled),
+                deadletters_decide_by_turn(v_letter, v_gate, v_schedule, p_is_enabled));
+        ELSE
+            decision := deadletters_decide_by_status(v_letter, p_now);
+        END IF;
+        run_id := coalesce(v_run.run_id, CASE WHEN deadletters_depends_on_gate(decision, v_schedule.is_due) THEN v_gate.run_id END);
         next_recovery_at := deadletters_get_next_check(v_letter, v_run, v_gate, v_schedule, decision, p_now, p_policies);
         decision := coalesce(deadletters_decide_by_pause(v_letter, decision, next_recovery_at), decision);
-        may_send := decision = 'in_run' OR decision = 'scheduled' AND v_schedule.is_due;
+        may_send := decision = 'in_run' OR (decision = 'scheduled' AND v_schedule.is_due);
         IF p_is_saving THEN
             changes := deadletters_get_changes(v_letter, v_schedule, decision, next_recovery_at);
         ELSE
             explanation := deadletters_explain(
-                v_letter, v_run, v_gate, v_schedule, decision, p_is_enabled AND next_recovery_at IS NOT NULL, p_max_age_days, p_now);
+                v_letter, v_run, v_gate, v_schedule, decision, p_is_scheduled => p_is_enabled AND next_recovery_at IS NOT NULL,
+                p_max_age_days => p_max_age_days, p_now => p_now);
         END IF;
         RETURN NEXT;
     END LOOP;
 END $$;
 
--- Step 1: returns what the decision needs from a letter's row, or no row.
---
--- failed_at: the start of its delay. That is its import at the earliest, so that an old backlog is not sent back at once.
---     A send that could not be delivered starts it too.
--- has_item: false for most letters, which saves the search for their run.
--- is_policy_pending: a changed policy has yet to reach every letter, so a saved time may be too early.
-CREATE FUNCTION deadletters_read_letter(p_letter uuid, p_policies jsonb)
-RETURNS TABLE (
-    source_table text, recovery_status integer, operator_disposition integer, held_by_group uuid, stored_hold_reason text,
-    next_recovery_at timestamptz, due_since timestamptz, recovery_attempts integer, last_recovery_at timestamptz,
-    first_dead_lettered_at timestamptz, facts jsonb, failed_at timestamptz,
-    is_imported boolean, is_waiting boolean, is_released_or_reopened boolean,
-    can_be_sent boolean, has_stream boolean, has_build boolean, has_item boolean, has_outdated_group boolean,
-    is_simulated boolean, is_policy_pending boolean
-) LANGUAGE sql STABLE AS $$
-    SELECT l.source_table, l.recovery_status, l.operator_disposition, l.held_by_group, l.hold_reason,
-           l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, l.first_dead_lettered_at, deadletters_get_facts(l),
-           greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz,
-                    CASE WHEN l.last_event = 'withdraw' AND l.current_item_id IS NOT NULL THEN l.last_recovery_at END) AS failed_at,
-           l.origin IS NOT NULL AS is_imported,
-           l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_waiting,
-           (l.decided_at > greatest(l.dead_lettered_at, l.last_recovery_at)) IS TRUE AS is_released_or_reopened,
-           CASE WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL
-                ELSE l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent,
-           l.stream_id IS NOT NULL AS has_stream, l.generation NOT IN ('', 'unversioned') AS has_build,
-           EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.dead_letter_id = p_letter OFFSET 0) AS has_item,
-           deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text) AS has_outdated_group,
-           p_policies IS NOT NULL AS is_simulated,
-           EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL) AS is_policy_pending
-      FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1
+-- Step 1: returns all that the later steps know about a letter, or no row if the letter does not exist.
+CREATE FUNCTION deadletters_read_letter(p_letter uuid, p_now timestamptz, p_policies jsonb)
+RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
+    SELECT p_letter, l.source_table, l.recovery_status, l.operator_disposition, l.held_by_group, l.hold_reason,
+           l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, l.first_dead_lettered_at,
+           l.delay_starts_at, l.is_imported, l.is_waiting, l.is_released_or_reopened, l.can_be_sent, l.has_stream,
+           l.has_build, l.has_item, l.has_outdated_group, l.is_simulated, l.is_policy_pending,
+           r.restriction, r.hold_reason, r.own_disposition, r.group_id, r.holding_group, r.is_muted,
+           p.policy_id, p.is_automatic, p.awaits_handler, p.max_recoveries, p.first_delay_seconds, p.retries_after_deploy,
+           p.awaits_error,
+           pause.is_paused, pause.resumed_at
+      FROM (SELECT l.source_table, l.recovery_status, l.operator_disposition, l.held_by_group, l.hold_reason,
+                   l.next_recovery_at, l.due_since, l.recovery_attempts, l.last_recovery_at, l.first_dead_lettered_at,
+                   deadletters_get_facts(l) AS facts,
+                   -- The delay starts at the import at the earliest, so that an old backlog is not sent back at once.
+                   -- A send that could not be delivered starts the delay again.
+                   greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz,
+                            CASE WHEN l.last_event = 'withdraw' AND l.current_item_id IS NOT NULL THEN l.last_recovery_at END
+                   ) AS delay_starts_at,
+                   l.origin IS NOT NULL AS is_imported,
+                   l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AS is_waiting,
+                   (l.decided_at > greatest(l.dead_lettered_at, l.last_recovery_at)) IS TRUE AS is_released_or_reopened,
+                   CASE WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL
+                        ELSE l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent,
+                   l.stream_id IS NOT NULL AS has_stream,
+                   l.generation NOT IN ('', 'unversioned') AS has_build,
+                   -- OFFSET 0 keeps the planner from hashing all items instead of looking up those of this letter.
+                   EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.dead_letter_id = p_letter OFFSET 0) AS has_item,
+                   deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text) AS has_outdated_group,
+                   p_policies IS NOT NULL AS is_simulated,
+                   EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL) AS is_policy_pending
+              FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
+     CROSS JOIN LATERAL deadletters_get_restriction(p_letter, p_now, p_policies) r
+     CROSS JOIN LATERAL deadletters_evaluate_policy(l.facts, p_policies) p
+     CROSS JOIN LATERAL deadletters_get_recovery_pause(l.source_table) pause
 $$;
 
--- Step 2: returns when a letter's policy would send it. due_at and sends_left are NULL if it would not.
+-- Returns true if a letter's two times show that it has joined a gate, and NULL if either is NULL.
 --
--- is_unscheduled: the scheduler will not find the letter, because another system has inserted it without a time.
+-- next_recovery_at is when the scheduler checks a letter next, which is usually the end of its delay. Once the letter has
+-- joined a gate, the gate sends it, and the scheduler only has to hold it if it still waits MAX_WAIT after due_since. So
+-- add_letters (recovery/gate.py) and step 4 set next_recovery_at to exactly that deadline. No other column of the letter
+-- says which of the two meanings applies.
+CREATE FUNCTION deadletters_has_joined_gate(p_next_recovery_at timestamptz, p_due_since timestamptz) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT p_next_recovery_at = p_due_since + {{max_wait}}
+$$;
+
+-- Step 2: returns when a letter's policy would send it.
 CREATE FUNCTION deadletters_get_schedule(
-    p_letter record, p_gate record, p_now timestamptz, p_reschedule boolean, p_is_saving boolean,
-    OUT due_at timestamptz, OUT is_due boolean, OUT sends_left integer, OUT is_out_of_time boolean, OUT is_unscheduled boolean
-) LANGUAGE plpgsql STABLE AS $$
+    p_letter deadletters_step_letter, p_gate deadletters_step_gate, p_now timestamptz, p_reschedule boolean,
+    p_is_saving boolean
+) RETURNS deadletters_step_schedule LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    -- A success in the group ends the backoff.
-    v_doublings integer := CASE WHEN p_gate.opened_at > coalesce(p_letter.last_recovery_at, p_letter.failed_at) THEN 0
+    -- Each send doubles the delay, but a later success in the group ends this backoff.
+    v_doublings integer := CASE WHEN p_gate.opened_at > coalesce(p_letter.last_recovery_at, p_letter.delay_starts_at) THEN 0
                                 ELSE p_letter.recovery_attempts END;
     v_delay_ends_at timestamptz := CASE
-        WHEN p_letter.max_recoveries IS NULL OR p_letter.awaits_handler AND p_letter.next_recovery_at IS NULL THEN NULL
+        WHEN p_letter.max_recoveries IS NULL THEN NULL
+        WHEN p_letter.awaits_handler AND p_letter.next_recovery_at IS NULL THEN NULL
         WHEN p_reschedule OR p_letter.next_recovery_at IS NULL
-            THEN deadletters_get_due_at(p_letter.id, p_letter.failed_at, p_letter.first_delay_seconds, v_doublings)
-        WHEN p_letter.next_recovery_at = p_letter.due_since + {{max_wait}} THEN p_letter.due_since  -- It has joined its gate.
+            THEN deadletters_get_due_at(p_letter.id, p_letter.delay_starts_at, p_letter.first_delay_seconds, v_doublings)
+        WHEN deadletters_has_joined_gate(p_letter.next_recovery_at, p_letter.due_since) THEN p_letter.due_since
         ELSE p_letter.next_recovery_at END;
-    v_first_delay_ends_at timestamptz := p_letter.failed_at + p_letter.first_delay_seconds * interval '1 second';
+    v_first_delay_ends_at timestamptz;
     v_eta timestamptz;
+    -- Recovery may have been paused, or the gate interrupted, since the letter fell due. MAX_WAIT then starts again.
+    v_deadline timestamptz := greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
+    v_schedule deadletters_step_schedule;
 BEGIN
-    IF p_letter.is_automatic AND p_letter.is_imported THEN  -- Finding the ETA can read the payload.
+    IF p_letter.is_automatic AND p_letter.is_policy_pending THEN  -- The saved time may be too early for the new policy.
+        v_first_delay_ends_at := p_letter.delay_starts_at + p_letter.first_delay_seconds * interval '1 second';
+    END IF;
+    IF p_letter.is_automatic AND p_letter.is_imported THEN  -- Finding the task's ETA can read the payload, so avoid it otherwise.
         SELECT deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, p_now) INTO v_eta
           FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter.id;
     END IF;
-    due_at := greatest(v_delay_ends_at, v_eta,
-                       CASE WHEN p_letter.is_automatic AND p_letter.is_policy_pending THEN v_first_delay_ends_at END);
-    is_due := due_at <= p_now;
-    sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
-    is_out_of_time := p_letter.due_since IS NOT NULL AND p_gate.is_paused IS NOT TRUE AND NOT p_letter.is_paused
-        AND greatest(due_at, p_now) >= greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
-    is_unscheduled := p_letter.next_recovery_at IS NULL
+
+    v_schedule.due_at := greatest(v_delay_ends_at, v_eta, v_first_delay_ends_at);
+    v_schedule.is_due := v_schedule.due_at <= p_now;
+    v_schedule.sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
+    v_schedule.is_out_of_time := p_letter.due_since IS NOT NULL AND p_gate.is_paused IS NOT TRUE AND NOT p_letter.is_paused
+        AND greatest(v_schedule.due_at, p_now) >= v_deadline;
+    -- Another system can insert a letter without a time. That does not matter if the letter is about to get one.
+    v_schedule.is_unscheduled := p_letter.next_recovery_at IS NULL
         AND NOT (p_reschedule OR p_is_saving OR p_letter.is_simulated OR p_letter.is_policy_pending);
+    RETURN v_schedule;
 END $$;
 
--- Step 3: the decision, which is the first of the next five answers that is not NULL. This one is for a letter that is
--- neither open nor held.
-CREATE FUNCTION deadletters_decide_by_status(p_letter record, p_now timestamptz) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- Step 3, for a letter that is neither open nor held: returns the decision that follows from its status.
+CREATE FUNCTION deadletters_decide_by_status(p_letter deadletters_step_letter, p_now timestamptz)
+RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE p_letter.recovery_status
         WHEN {{RecoveryStatus.RECOVERING}} THEN (SELECT p.decision FROM deadletters_get_progress(p_letter.id, p_now) p)
         WHEN {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up' END;
 END $$;
 
--- Has a person or a deploy put the letter into a run? A deploy's run also waits while the recovery schedule is disabled,
--- and for the earlier letters of a stream.
-CREATE FUNCTION deadletters_decide_by_run(p_letter record, p_run record, p_is_enabled boolean) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
+-- Step 3a: returns the decision for a letter that an operator or a deploy has put into a run. A deploy's run also waits while
+-- the recovery schedule is disabled, and for the earlier letters of a stream.
+--
+-- Steps 3a to 3c return NULL to leave the decision to the next step. Decision (models/decisions.py) describes the values.
+CREATE FUNCTION deadletters_decide_by_run(
+    p_letter deadletters_step_letter, p_run deadletters_step_run, p_is_enabled boolean
+) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE
         WHEN p_run.run_id IS NULL OR p_letter.restriction = 'given_up' THEN NULL
@@ -151,8 +265,9 @@ BEGIN
         ELSE 'in_run' END;
 END $$;
 
--- Does a person, a hold or a warning decide, whatever the policy says?
-CREATE FUNCTION deadletters_decide_by_restriction(p_letter record) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- Step 3b: returns the decision if an operator, a hold, a warning or a missing queue overrides the letter's policy.
+CREATE FUNCTION deadletters_decide_by_restriction(p_letter deadletters_step_letter)
+RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE
         WHEN p_letter.restriction IN ('given_up', 'held') THEN p_letter.restriction
@@ -162,9 +277,10 @@ BEGIN
         WHEN p_letter.own_disposition = {{Disposition.RETRY_NOW}} THEN 'in_run' END;  -- The scheduler starts that run.
 END $$;
 
--- Does the policy leave the letter alone?
-CREATE FUNCTION deadletters_decide_by_policy(p_letter record, p_schedule record, p_is_enabled boolean) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
+-- Step 3c: returns the reason why no policy sends the letter, if there is one.
+CREATE FUNCTION deadletters_decide_by_policy(
+    p_letter deadletters_step_letter, p_schedule deadletters_step_schedule, p_is_enabled boolean
+) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE
         WHEN p_letter.awaits_error THEN 'awaits_group'
@@ -172,15 +288,16 @@ BEGIN
         WHEN p_letter.restriction = 'linked_task' THEN 'linked_task'
         WHEN p_schedule.due_at IS NULL AND p_schedule.sends_left > 0
             THEN CASE WHEN p_is_enabled THEN 'awaits_handler' ELSE 'schedule_disabled' END
-        -- The letter's final group may be held.
+        -- The letter may yet move to a group that is held.
         WHEN (p_letter.restriction = 'awaits_group' OR p_letter.has_outdated_group) AND NOT p_letter.is_simulated THEN 'awaits_group'
         WHEN p_schedule.sends_left = 0 OR p_schedule.is_out_of_time THEN 'exhausted'
         WHEN p_schedule.is_unscheduled THEN 'manual' END;
 END $$;
 
--- The policy wants to send the letter. What has to happen first?
-CREATE FUNCTION deadletters_decide_by_turn(p_letter record, p_gate record, p_schedule record, p_is_enabled boolean)
-RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- Step 3d, for a letter that its policy will send: returns what has to happen first, or else 'scheduled'.
+CREATE FUNCTION deadletters_decide_by_turn(
+    p_letter deadletters_step_letter, p_gate deadletters_step_gate, p_schedule deadletters_step_schedule, p_is_enabled boolean
+) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE
         WHEN p_gate.is_paused THEN 'run_paused'
@@ -191,28 +308,31 @@ BEGIN
         ELSE 'scheduled' END;
 END $$;
 
--- Returns true if the policies' run for a letter's group has to act next, or is in the way.
-CREATE FUNCTION deadletters_is_at_gate(p_decision text, p_is_due boolean) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-    SELECT p_decision IN ('stream_blocked', 'duplicate', 'run_paused') OR p_decision = 'scheduled' AND p_is_due
+-- Returns true if a letter with this decision waits for its group's gate, whether or not it has joined the gate yet.
+CREATE FUNCTION deadletters_depends_on_gate(p_decision text, p_is_due boolean) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT p_decision IN ('stream_blocked', 'duplicate', 'run_paused') OR (p_decision = 'scheduled' AND p_is_due)
 $$;
 
 -- Step 4: returns when the scheduler checks a letter next, or NULL if automation has not scheduled it.
 CREATE FUNCTION deadletters_get_next_check(
-    p_letter record, p_run record, p_gate record, p_schedule record, p_decision text, p_now timestamptz, p_policies jsonb
+    p_letter deadletters_step_letter, p_run deadletters_step_run, p_gate deadletters_step_gate,
+    p_schedule deadletters_step_schedule, p_decision text, p_now timestamptz, p_policies jsonb
 ) RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_due_at timestamptz := p_schedule.due_at;
     v_check_at timestamptz := CASE
         WHEN NOT p_letter.is_waiting OR p_letter.restriction IN ('given_up', 'held') OR p_letter.hold_reason IS NOT NULL THEN NULL
+        -- An operator has chosen "Retry now", and the scheduler has yet to start the run.
         WHEN p_decision = 'in_run' AND p_run.run_id IS NULL THEN coalesce(p_letter.next_recovery_at, p_now)
         WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, p_letter.next_recovery_at, p_now)
         WHEN v_due_at IS NULL AND p_letter.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
-        -- Nothing announces that a run has skipped a letter.
-        WHEN p_run.run_id IS NOT NULL THEN greatest(CASE WHEN p_schedule.sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
+        -- A run does not tell the scheduler when it skips a letter, so the scheduler polls.
+        WHEN p_run.run_id IS NOT NULL
+            THEN greatest(CASE WHEN p_schedule.sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
         WHEN p_decision = 'in_flight' AND p_schedule.sends_left > 0 AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
-        -- The gate sends the letter, so the scheduler only has to hold it after MAX_WAIT.
-        WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_is_at_gate(p_decision, p_schedule.is_due)
+        -- The gate sends the letter, so the scheduler only has to hold it after MAX_WAIT. See deadletters_has_joined_gate.
+        WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
             THEN coalesce(p_letter.due_since + {{max_wait}}, v_due_at)
         WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at END;
 BEGIN
@@ -220,7 +340,7 @@ BEGIN
     RETURN CASE WHEN v_check_at IS NOT NULL THEN least(v_check_at, '9998-12-31 00:00+00') END;
 END $$;
 
--- Returns when a letter is due once its warnings of the class 'wait' have timed out, or NULL if it then needs a person.
+-- Returns when a letter is due once its warnings of the class 'wait' have timed out, or NULL if it then needs an operator.
 CREATE FUNCTION deadletters_get_time_after_warnings(p_letter uuid, p_due_at timestamptz, p_now timestamptz, p_policies jsonb)
 RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -230,20 +350,22 @@ BEGIN
              WHERE (later.restriction IN ('in_flight', 'has_warnings', 'linked_task')) IS NOT TRUE);
 END $$;
 
--- Step 5: while recovery is paused, a letter that would be sent without a person waits for the pause instead. It keeps its
--- run and its time, and so carries on afterwards.
-CREATE FUNCTION deadletters_decide_by_pause(p_letter record, p_decision text, p_next_check timestamptz) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
+-- Step 5: while recovery is paused, a letter that would be sent without an operator gets the decision 'recovery_paused'.
+-- It keeps its run and its time, and so carries on afterwards. Returns NULL for any other letter.
+CREATE FUNCTION deadletters_decide_by_pause(p_letter deadletters_step_letter, p_decision text, p_next_check timestamptz)
+RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE WHEN p_letter.is_paused AND NOT p_letter.is_simulated AND (
                      p_decision IN ('scheduled', 'in_run', 'stream_blocked', 'duplicate')
-                     OR p_decision = 'in_flight' AND p_next_check IS NOT NULL) THEN 'recovery_paused' END;
+                     OR (p_decision = 'in_flight' AND p_next_check IS NOT NULL)) THEN 'recovery_paused' END;
 END $$;
 
--- Step 6a, when reading: returns who ends the wait, when, and under which policy.
+-- Step 6a, when reading: returns who ends the wait (a DecisionKind), when, and under which policy.
+--
+-- p_is_scheduled: the recovery schedule is enabled, and the scheduler will check the letter.
 CREATE FUNCTION deadletters_explain(
-    p_letter record, p_run record, p_gate record, p_schedule record, p_decision text, p_is_scheduled boolean,
-    p_max_age_days integer, p_now timestamptz
+    p_letter deadletters_step_letter, p_run deadletters_step_run, p_gate deadletters_step_gate,
+    p_schedule deadletters_step_schedule, p_decision text, p_is_scheduled boolean, p_max_age_days integer, p_now timestamptz
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_kind text := CASE
@@ -278,16 +400,17 @@ BEGIN
         'due_since', p_letter.due_since);
 END $$;
 
--- Step 6b, when saving: returns the values that a letter should have, or NULL if it has them.
-CREATE FUNCTION deadletters_get_changes(p_letter record, p_schedule record, p_decision text, p_next_check timestamptz)
-RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+-- Step 6b, when saving: returns the values that a letter's columns should have, or NULL if they have them already.
+CREATE FUNCTION deadletters_get_changes(
+    p_letter deadletters_step_letter, p_schedule deadletters_step_schedule, p_decision text, p_next_check timestamptz
+) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     -- An unresolved letter has a copy of its group's hold.
     v_held_by_group uuid := CASE WHEN p_letter.held_by_group IS NOT NULL OR p_letter.is_waiting
                                       OR p_letter.recovery_status = {{RecoveryStatus.RECOVERING}} THEN p_letter.holding_group END;
     v_disposition integer := CASE WHEN v_held_by_group IS NULL THEN p_letter.own_disposition
                                   ELSE {{Disposition.HOLD_INDEFINITELY}} END;
-    -- A letter that a person has just released or reopened stays open, even if it has no sends left.
+    -- A letter that an operator has just released or reopened stays open, even if it has no sends left.
     v_is_exhausted boolean := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
     v_hold_reason text := coalesce(p_letter.hold_reason, CASE WHEN v_is_exhausted THEN 'exhausted' END, p_letter.stored_hold_reason);
     v_status integer := CASE
@@ -295,7 +418,7 @@ DECLARE
         WHEN p_decision = 'given_up' THEN {{RecoveryStatus.PERMANENTLY_FAILED}}
         WHEN p_letter.restriction = 'held' OR p_letter.hold_reason IS NOT NULL OR v_is_exhausted THEN {{RecoveryStatus.HELD}}
         ELSE {{RecoveryStatus.PENDING}} END;
-    -- MAX_WAIT starts again once a person has stopped automation.
+    -- MAX_WAIT starts again once an operator has stopped automation.
     v_due_since timestamptz := CASE WHEN p_decision IN ('manual', 'held', 'given_up', 'linked_task', 'has_warnings') THEN NULL
                                     ELSE p_letter.due_since END;
 BEGIN
@@ -309,7 +432,7 @@ BEGIN
         'hold_reason', v_hold_reason, 'held_by_group', v_held_by_group, 'next_recovery_at', p_next_check, 'due_since', v_due_since);
 END $$;
 
--- Saves the decisions of deadletters_decide. A letter that a person has given up loses its stream block.
+-- Saves the decisions of deadletters_decide. A letter that an operator has given up loses its stream block.
 --
 -- Locks: streams. The caller has locked the letters.
 CREATE FUNCTION deadletters_apply_policies(p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false)
