@@ -121,8 +121,8 @@ _JOINED_FACTS = " || ' ' || ".join(f"coalesce(({fact})::text, '')" for fact in _
 WAIT_KEY_SQL = f"(left(message_type, {TYPE_PREFIX}) || ' ' || md5({_JOINED_FACTS})) COLLATE \"C\""
 """The SQL for a letter's *wait key*: its message type, followed by a hash of the `_DECISION_FACTS`.
 
-Letters with the same fingerprint and wait key get the same recovery decision, apart from differences in their times and
-recovery runs. So a few of them can explain why they all wait. The key starts with the message type, so that the index
+Letters with the same fingerprint and wait key form a *bucket*. They get the same recovery decision, apart from
+differences in their times and recovery runs. The key starts with the message type, so that the index
 `wh_dead_letters_waits` can be searched by a prefix of the type.
 """
 

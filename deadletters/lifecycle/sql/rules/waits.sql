@@ -1,11 +1,19 @@
--- Find the letters that stand for all others of a group. triage/groups/queries/waits.py describes the kinds and the
--- arguments. These functions take no locks.
+-- Choose a sample of a group's unfinished letters that covers every reason for waiting. These functions take no locks.
 --
--- Only wh_dead_letters_waits returns letters in order of their kind. If sorting were enabled, statistics from before a
--- burst would let the planner read the whole group through another index, once for each kind.
+-- A *bucket* is the letters that have the same fingerprint and wait key (WAIT_KEY_SQL in models/letters.py).
+-- triage/groups/queries/waits.py explains the sampling, and describes the arguments.
+--
+-- Both functions must read the partial index wh_dead_letters_waits, which alone is ordered by the wait key:
+--
+-- - They repeat the index's condition, including "message_type >= ''", which is true for every letter.
+-- - The placeholder by_key (queues/sql/__init__.py) adds SET clauses that plan each query only once, without sequential
+--   scans or JIT compilation.
+-- - They disable sorting. Otherwise, statistics from before a burst of failures would let the planner read the whole group
+--   through another index, once for each bucket.
 
--- Returns each kind of unfinished letters in p_groups, with one index lookup for each.
-CREATE FUNCTION deadletters_list_wait_kinds(p_groups uuid[], p_source text, p_prefix text, p_max_kinds integer)
+-- Returns the buckets of p_groups. This is a skip scan: each step of the recursion finds the next larger key with one index
+-- lookup, however many letters it skips. A key starts with the message type, so the scan can start and end at p_prefix.
+CREATE FUNCTION deadletters_list_wait_buckets(p_groups uuid[], p_source text, p_prefix text, p_max_buckets integer)
 RETURNS TABLE (group_id uuid, fingerprint varchar, version smallint, key text, source text)
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 #variable_conflict use_column
@@ -17,7 +25,7 @@ BEGIN
          WHERE message_type >= ''
            AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})
     )
-    SELECT f.group_id, f.fingerprint, f.version, k.key, k.source
+    SELECT f.group_id, f.fingerprint, f.version, b.key, b.source
       FROM deadletters_group_fingerprints f
      CROSS JOIN LATERAL (
            WITH RECURSIVE scan AS (
@@ -30,37 +38,41 @@ BEGIN
                        WHERE l.fingerprint = f.fingerprint AND l.version = f.version AND l.key > s.key
                        ORDER BY l.key LIMIT 1) n
                 WHERE starts_with(s.key, p_prefix))
-           SELECT * FROM scan LIMIT p_max_kinds) k
-     WHERE f.group_id = ANY (p_groups) AND starts_with(k.key, p_prefix) AND p_source IN ('', k.source);
+           SELECT * FROM scan LIMIT p_max_buckets) b
+     WHERE f.group_id = ANY (p_groups) AND starts_with(b.key, p_prefix) AND p_source IN ('', b.source);
 END $$;
 
--- Returns the newest letters and the oldest letter of each kind in p_groups. is_partial: the kind may have more letters.
+-- Returns the newest letters and the oldest letter of each bucket in p_groups.
+--
+-- is_partial: the letter's bucket may have more letters than were returned.
 CREATE FUNCTION deadletters_sample_waits(
-    p_groups uuid[], p_source text, p_prefix text, p_sample_size integer, p_max_kinds integer, p_max_type_length integer
+    p_groups uuid[], p_source text, p_prefix text, p_sample_size integer, p_max_buckets integer, p_max_type_length integer
 ) RETURNS TABLE (
     group_id uuid, source text, dead_letter_id uuid, dead_lettered_at timestamptz, message_type text, is_partial boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 #variable_conflict use_column
 BEGIN
     RETURN QUERY
-    WITH kinds AS MATERIALIZED (
-        SELECT * FROM deadletters_list_wait_kinds(p_groups, p_source, p_prefix, p_max_kinds)
-    ), share AS (
-        SELECT greatest(p_sample_size / greatest(count(*), 1) - 1, 1) AS size FROM kinds
+    WITH buckets AS MATERIALIZED (
+        SELECT * FROM deadletters_list_wait_buckets(p_groups, p_source, p_prefix, p_max_buckets)
+    ), newest_per_bucket AS (
+        -- The buckets share the sample equally, and each keeps one place for its oldest letter.
+        SELECT greatest(p_sample_size / greatest(count(*), 1) - 1, 1) AS size FROM buckets
     )
-    SELECT k.group_id, k.source, sample.*
-      FROM kinds k
+    SELECT b.group_id, b.source, sample.*
+      FROM buckets b
      CROSS JOIN LATERAL (
-           -- With an equality for the key, the planner could read all of the group's letters in order of time.
-           WITH alike AS NOT MATERIALIZED (
+           -- BETWEEN stands for "=". With "=", the planner would ignore the key in ORDER BY, and could read all of the
+           -- group's letters through an index that is ordered by time.
+           WITH bucket_letters AS NOT MATERIALIZED (
                SELECT {{wait_key}} AS key, dead_letter_id, dead_lettered_at, left(message_type, p_max_type_length) AS message_type
                  FROM wh_dead_letters
-                WHERE error_fingerprint = k.fingerprint AND error_fingerprint_version = k.version
-                  AND {{wait_key}} BETWEEN k.key AND k.key AND message_type >= ''
+                WHERE error_fingerprint = b.fingerprint AND error_fingerprint_version = b.version
+                  AND {{wait_key}} BETWEEN b.key AND b.key AND message_type >= ''
                   AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}))
-           -- The oldest letter is among the newest only if those are all.
-           SELECT dead_letter_id, dead_lettered_at, message_type, count(*) OVER () > (SELECT size FROM share)
-             FROM ((SELECT * FROM alike ORDER BY key DESC, dead_lettered_at DESC LIMIT (SELECT size FROM share))
+           -- UNION removes the oldest letter if it is also among the newest, which means that the bucket has no others.
+           SELECT dead_letter_id, dead_lettered_at, message_type, count(*) OVER () > (SELECT size FROM newest_per_bucket)
+             FROM ((SELECT * FROM bucket_letters ORDER BY key DESC, dead_lettered_at DESC LIMIT (SELECT size FROM newest_per_bucket))
                    UNION
-                   (SELECT * FROM alike ORDER BY key, dead_lettered_at LIMIT 1)) ends) sample;
+                   (SELECT * FROM bucket_letters ORDER BY key, dead_lettered_at LIMIT 1)) newest_and_oldest) sample;
 END $$;

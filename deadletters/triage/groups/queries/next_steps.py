@@ -17,7 +17,7 @@ class NextStep:
 
     @property
     def newest(self) -> GroupWait:
-        return max(self.waits, key=lambda wait: wait.last_failed_at)
+        return max(self.waits, key=lambda wait: wait.dead_lettered_at)
 
     @property
     def letters(self) -> int:

@@ -1,12 +1,13 @@
-"""Count why the unfinished letters of groups wait, for the group page and alerts.
+"""Count the reasons why the unfinished letters of groups wait.
 
-A group can have a million letters, so not all are examined. An index sorts them into kinds by `WAIT_KEY_SQL`. The
-newest and the oldest letters of every kind are examined, so that one letter which automation has left is found among
-any number that it has not.
+A group can have a million letters, so only a sample is examined. A random sample would miss the one letter that needs
+an operator among many that policies will recover. So an index sorts the letters into *buckets*, whose letters agree in
+the columns that determine a decision (`WAIT_KEY_SQL`). The sample has the newest letters and the oldest letter of every
+bucket. `lifecycle/sql/rules/waits.sql` selects them.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
@@ -20,13 +21,13 @@ from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_all, uuid_array
 
 SAMPLE_SIZE = 200
-"""The letters that one call examines. The kinds share them, but each gets at least two."""
-MAX_KINDS = 1_000
-"""The kinds that are read for each fingerprint."""
+"""The number of letters that one call examines. The buckets share it, but each gets at least two."""
+MAX_BUCKETS = 1_000
+"""The maximum number of buckets that are read for each fingerprint."""
 
 _SAMPLE_SQL = """
 SELECT * FROM deadletters_sample_waits(
-       %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_kinds)s, %(max_type_length)s)
+       %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_buckets)s, %(max_type_length)s)
 """
 
 
@@ -35,11 +36,15 @@ class GroupWait:
     """The letters of one group, source and type that wait for the same reason.
 
     Attributes:
-        sentence: Why the letters wait and, if they need a person, what to do. Masked plain text.
+        kind: Who ends the wait.
+        sentence: Why the letters wait and, if they need an operator, what to do. Masked plain text.
         message_type: Not masked.
+        letters: The number of these letters in the sample.
         is_lower_bound: There may be more than `letters`, because not all were examined.
-        until: The earliest known end of a wait. In a run, this is its start or its next canary.
-        letter_id: The letter that failed last, at `last_failed_at`. `run_id` is a run in which some of them wait.
+        until: The earliest known end of a wait. In a run, this is the run's start or its next canary.
+        letter_id: The newest of the letters.
+        dead_lettered_at: The `DeadLetter.dead_lettered_at` of the newest letter.
+        run_id: A run in which some of the letters wait, or None.
     """
 
     decision: Decision
@@ -51,7 +56,7 @@ class GroupWait:
     is_lower_bound: bool
     until: datetime | None
     letter_id: UUID
-    last_failed_at: datetime
+    dead_lettered_at: datetime
     run_id: UUID | None
 
     @property
@@ -71,12 +76,12 @@ def count_waits(
     now: datetime | None = None,
     sample_size: int = SAMPLE_SIZE,
 ) -> dict[UUID, list[GroupWait]]:
-    """Return the waits of each group: first those that need a person, and then the largest.
+    """Return the waits of each group: first those that need an operator, and then those with the most letters.
 
     Makes two queries and those of `describe_waits`, and may also read the schedule.
 
     Args:
-        group_ids: The groups. One that has no open, held or recovering letter gets an empty list.
+        group_ids: The groups. A group that has no open, held or recovering letter gets an empty list.
         source: The stored name of the only source to count.
         prefix: Count only the message types that start with this.
         now: The time at which mutes and delays are checked.
@@ -90,19 +95,20 @@ def count_waits(
         "source": source or "",
         "prefix": prefix,
         "sample_size": sample_size,
-        "max_kinds": MAX_KINDS,
+        "max_buckets": MAX_BUCKETS,
         "max_type_length": MAX_TYPE_LENGTH,
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
-    alike = defaultdict(list)
     decisions = list(decide(list(letters), now=now or timezone.now()).values())
     sentences = describe_waits(decisions)
+
+    by_reason = defaultdict(list)
     for wait in decisions:
         letter = letters[wait.letter_id]
         reason = (wait.decision, wait.kind, sentences[wait.letter_id])
-        alike[letter.group_id, letter.source, letter.message_type, reason].append(wait)
+        by_reason[letter.group_id, letter.source, letter.message_type, reason].append(wait)
 
-    for waits in sorted(alike.values(), key=lambda waits: (not waits[0].needs_person, -len(waits), waits[0].decision)):
+    for waits in sorted(by_reason.values(), key=_get_sort_key):
         newest = max(waits, key=lambda wait: letters[wait.letter_id].dead_lettered_at)
         letter = letters[newest.letter_id]
         by_group[letter.group_id].append(
@@ -116,14 +122,18 @@ def count_waits(
                 is_lower_bound=any(letters[wait.letter_id].is_partial for wait in waits),
                 until=_get_earliest_end(waits),
                 letter_id=newest.letter_id,
-                last_failed_at=letter.dead_lettered_at,
+                dead_lettered_at=letter.dead_lettered_at,
                 run_id=next((wait.run_id for wait in (newest, *waits) if wait.run_id), None),
             )
         )
     return by_group
 
 
+def _get_sort_key(waits: Sequence[LetterDecision]) -> tuple[bool, int, Decision]:
+    return not waits[0].needs_person, -len(waits), waits[0].decision
+
+
 def _get_earliest_end(waits: Iterable[LetterDecision]) -> datetime | None:
-    # Pages show this time as the next attempt, which the deadline of a recovery that has been sent is not.
+    # Pages show this time as the next attempt. For `Decision.SENT`, `waits_until` is a timeout instead, so skip it.
     ends = [wait.waits_until for wait in waits if wait.waits_until and wait.decision is not Decision.SENT]
     return min(ends, default=None)
