@@ -17,8 +17,15 @@ from deadletters.models.recovery import DeployRetry
 from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
 
-_AT_GATE = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
-_BY_SCHEDULE = (*_AT_GATE, Decision.IN_RUN, Decision.IN_FLIGHT, Decision.AWAITS_HANDLER, Decision.RECOVERY_PAUSED)
+_SENT_BY_GATE = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
+"""The decisions with which a due letter joins the gate of its group. See `recovery.gate`."""
+_AFFECTED_BY_SCHEDULE = (
+    *_SENT_BY_GATE,
+    Decision.IN_RUN,
+    Decision.IN_FLIGHT,
+    Decision.AWAITS_HANDLER,
+    Decision.RECOVERY_PAUSED,
+)
 """The decisions that can differ if the recovery schedule is disabled."""
 
 
@@ -26,14 +33,17 @@ class LetterDecision(NamedTuple):
     """The decision for one letter.
 
     Attributes:
+        decision: Why the letter waits.
+        kind: Who ends the wait.
         may_send: The run `run_id` may send the letter when its turn comes.
         waits_until: When the wait ends by itself, if that is known.
         run_id: The run that will send the letter, if there is one yet.
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
         policy_id: The policy that applies, even if it is manual, or None.
-        max_recoveries: The letter's limit, or None if automation does not send it. `sends_left` is what remains.
-        is_out_of_time: The letter has been due for a day, or will have been after the longest delay.
-        deploy_retry: Whether another build sends the letter, whatever its limit.
+        max_recoveries: How often automation may send the letter, or None if only an operator or a deploy sends it.
+        sends_left: How many of `max_recoveries` remain.
+        is_out_of_time: The letter has been due for `MAX_WAIT`, or will have been after a delay of `MAX_DELAY`.
+        deploy_retry: Whether the deploy of another build sends the letter, even if it has no sends left.
     """
 
     letter_id: UUID
@@ -61,7 +71,7 @@ class LetterDecision(NamedTuple):
 
     @property
     def is_requested(self) -> bool:
-        """True if a person has chosen "Retry now", and the scheduler has yet to start the run."""
+        """True if an operator has chosen "Retry now", and the scheduler has yet to start the run."""
         return self.decision is Decision.IN_RUN and self.run_id is None
 
     @property
@@ -73,21 +83,20 @@ class LetterDecision(NamedTuple):
 
     def is_due(self, now: datetime) -> bool:
         """Return True if the letter's delay has passed, and it has yet to join the run of its group."""
-        return self.decision in _AT_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
+        return self.decision in _SENT_BY_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
 
 
-def choose_policies(kinds: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
+def choose_policies(failures: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
     """Return the ID of each failure's policy, or None. The policies need IDs and positions, but need not be saved."""
     sql = """
         SELECT p.policy_id
-          FROM jsonb_array_elements(%s) WITH ORDINALITY AS kind(facts, number),
-               deadletters_evaluate_policy(kind.facts, %s) p
-         ORDER BY kind.number
+          FROM jsonb_array_elements(%s) WITH ORDINALITY AS failure(facts, number),
+               deadletters_evaluate_policy(failure.facts, %s) p
+         ORDER BY failure.number
     """
-    return [
-        row.policy_id
-        for row in fetch_all(sql, [json.dumps([k._asdict() for k in kinds]), serialize_policies(policies)])
-    ]
+    failures_json = json.dumps([facts._asdict() for facts in failures])
+    rows = fetch_all(sql, [failures_json, serialize_policies(policies)])
+    return [row.policy_id for row in rows]
 
 
 def decide(
@@ -109,18 +118,27 @@ def decide(
     sql = """
         SELECT d.dead_letter_id, d.decision, d.may_send, d.run_id, d.next_recovery_at, e.*,
                (SELECT name FROM deadletters_recovery_policies WHERE id = e.policy_id) AS policy_name
-          FROM deadletters_decide(%s::uuid[], %s, %s, %s, p_max_age_days => %s, p_is_enabled => %s) d,
+          FROM deadletters_decide(
+               %(ids)s::uuid[], %(now)s, p_reschedule => %(reschedule)s, p_policies => %(policies)s,
+               p_max_age_days => %(max_age_days)s, p_is_enabled => %(is_enabled)s) d,
                jsonb_to_record(d.explanation) AS e(
                kind text, waits_until timestamptz, deploy_retry text, hold_reason text, policy_id bigint,
                max_recoveries integer, sends_left integer, due_since timestamptz)
          WHERE d.decision IS NOT NULL
     """
-    policies_json = None if policies is None else serialize_policies(policies)
-    arguments = [uuid_array(ids), now, reschedule, policies_json, conf().deploy_retry_days]
-    rows = fetch_all(sql, [*arguments, True])
-    # The schedule is rarely disabled, and most letters do not depend on it.
-    if policies is None and any(row.decision in _BY_SCHEDULE for row in rows) and not is_recovery_enabled():
-        rows = fetch_all(sql, [*arguments, False])
+    params = {
+        "ids": uuid_array(ids),
+        "now": now,
+        "reschedule": reschedule,
+        "policies": None if policies is None else serialize_policies(policies),
+        "max_age_days": conf().deploy_retry_days,
+    }
+    # The schedule is rarely disabled, and most decisions do not depend on it. So assume that it is enabled, and read it
+    # only if that matters.
+    rows = fetch_all(sql, {**params, "is_enabled": True})
+    depends_on_schedule = policies is None and any(row.decision in _AFFECTED_BY_SCHEDULE for row in rows)
+    if depends_on_schedule and not is_recovery_enabled():
+        rows = fetch_all(sql, {**params, "is_enabled": False})
     return {
         row.dead_letter_id: LetterDecision(
             letter_id=row.dead_letter_id,
@@ -143,7 +161,7 @@ def decide(
 
 
 def serialize_policies(policies: Iterable[RecoveryPolicy]) -> str:
-    """Return the `p_policies` of the SQL functions."""
+    """Return policies as JSON, for the argument `p_policies` of the SQL functions."""
     return json.dumps([model_to_dict(policy) for policy in policies])
 
 

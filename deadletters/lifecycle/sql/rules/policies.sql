@@ -1,7 +1,9 @@
 -- Choose a letter's policy, and compute its delays. These functions take no locks.
 --
--- p_facts: all that policies know about a letter. See deadletters_get_facts.
+-- p_facts: the columns of a letter by which its policy is chosen, as a JSON object. See deadletters_get_facts.
 -- p_policies: for a simulation, a JSON array of rows to use instead of those in deadletters_recovery_policies.
+--
+-- "OFFSET 0" keeps the planner from merging a subquery into its parent, which would compute its columns again at each use.
 
 -- Returns the stored policies, or those of a simulation, which are a JSON array.
 CREATE FUNCTION deadletters_get_policies(p_policies jsonb) RETURNS SETOF deadletters_recovery_policies
@@ -48,8 +50,8 @@ $$;
 -- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it selects.
 -- The default policies do not match the failure of a handler that must run at most once.
 --
--- retries_after_deploy: the policy has that field, and it covers this source and cause.
--- awaits_error: whether this policy matches depends on the unparsed error.
+-- retries_after_deploy: the policy has that option, and the option applies to this source and cause.
+-- awaits_error: the letter's error has yet to be parsed, and it decides whether this policy matches.
 CREATE FUNCTION deadletters_choose_policy(p_facts jsonb, p_policies jsonb)
 RETURNS TABLE (
     policy_id bigint, mode text, is_default boolean, max_recoveries integer, first_delay_seconds integer,
@@ -60,15 +62,20 @@ RETURNS TABLE (
      CROSS JOIN LATERAL (SELECT deadletters_get_cause(l.cause, l.failure_reason, l.source_reason) AS cause OFFSET 0) failure
      CROSS JOIN LATERAL (
            SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds,
-                  p.retries_after_deploy AND (p.cause <> '' OR failure.cause IN ({{ordinary_causes}}))
-                  AND (p.source <> '' OR l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')),
-                  error.matches IS NULL
+                  -- The option covers an unusual cause, or a connector's source, only if the policy names it.
+                  p.retries_after_deploy
+                      AND (p.cause <> '' OR failure.cause IN ({{ordinary_causes}}))
+                      AND (p.source <> '' OR l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events'))
+                      AS retries_after_deploy,
+                  error.matches IS NULL AS awaits_error
              FROM deadletters_get_policies(p_policies) p
             CROSS JOIN LATERAL (
-                  SELECT p.mode = 'repeat' AND (l.source_reason IN ({{lost_worker_reasons}})) IS TRUE
-                         OR p.error_class IN ('', l.error_class) AND p.error_code IN ('', l.error_code)
-                            AND (p.failure_reason IS NULL OR p.failure_reason = l.failure_reason) IS TRUE AS matches) error
-            WHERE (p.cause = failure.cause OR p.cause = '' AND (p.mode = 'manual' OR failure.cause IN ({{ordinary_causes}})))
+                  -- The result is NULL if it depends on an error class or code that has yet to be parsed.
+                  SELECT (p.mode = 'repeat' AND (l.source_reason IN ({{lost_worker_reasons}})) IS TRUE)
+                         OR (p.error_class IN ('', l.error_class) AND p.error_code IN ('', l.error_code)
+                             AND (p.failure_reason IS NULL OR p.failure_reason = l.failure_reason) IS TRUE) AS matches) error
+            -- A policy without a cause matches the ordinary causes, or every cause if the policy is manual.
+            WHERE (p.cause = failure.cause OR (p.cause = '' AND (p.mode = 'manual' OR failure.cause IN ({{ordinary_causes}}))))
               AND error.matches IS NOT FALSE
               AND (NOT p.is_default OR l.source_reason IS DISTINCT FROM {{runs_once}})
               AND deadletters_matches_source(l.source_table, p.source) AND deadletters_matches_type(l.message_type, p.message_type)
@@ -78,9 +85,9 @@ $$;
 
 -- Returns one row with the policy for a failure. Its columns are NULL or false if none matches, or if awaits_error is true.
 --
--- awaits_handler: the letter had no handler, and is sent once there is one. A manual policy that a person has added
+-- awaits_handler: the letter had no handler, and is sent once there is one. A manual policy that an operator has added
 --     prevents that.
--- max_recoveries, first_delay_seconds: NULL if nothing but a person or a deploy sends the letter.
+-- max_recoveries, first_delay_seconds: NULL if only an operator or a deploy sends the letter.
 CREATE FUNCTION deadletters_evaluate_policy(p_facts jsonb, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
     policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
@@ -91,7 +98,7 @@ RETURNS TABLE (
            CASE WHEN sends.is_automatic THEN p.max_recoveries WHEN sends.awaits_handler THEN {{max_handler_recoveries}} END,
            CASE WHEN sends.is_automatic THEN p.first_delay_seconds WHEN sends.awaits_handler THEN 0 END,
            (p.retries_after_deploy AND NOT p.awaits_error) IS TRUE, p.awaits_error IS TRUE
-      FROM (SELECT p_facts AS facts OFFSET 0) letter  -- The facts are computed once.
+      FROM (SELECT p_facts AS facts OFFSET 0) letter
       LEFT JOIN deadletters_choose_policy(letter.facts, p_policies) p ON true
      CROSS JOIN LATERAL (
            SELECT (p.mode <> 'manual' AND NOT p.awaits_error) IS TRUE AS is_automatic,
@@ -99,10 +106,10 @@ RETURNS TABLE (
                       AND (p.mode = 'manual' AND p.is_default) IS NOT FALSE AS awaits_handler) sends
 $$;
 
--- Returns the names of a letter's linked tasks that have no automatic policy. The name '*' could be any task, so no
--- type may have a manual policy. See connectors/celery/task_messages.py.
+-- Returns the names of a letter's linked tasks that have no automatic policy. The name '*' stands for any task, so it
+-- is returned unless the type of every policy is recovered automatically too. See connectors/celery/task_messages.py.
 --
--- p_needs_repeat: only the mode 'repeat' counts.
+-- p_needs_repeat: only a policy with the mode 'repeat' counts as automatic.
 CREATE FUNCTION deadletters_get_manual_links(p_letter uuid, p_policies jsonb DEFAULT NULL, p_needs_repeat boolean DEFAULT false)
 RETURNS text[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -118,12 +125,12 @@ BEGIN
                    'message_type', t.name, 'source_reason', 'worker_died', 'error_class', '', 'error_code', '')) linked(facts)
          WHERE l.dead_letter_id = p_letter AND NOT EXISTS (
                SELECT FROM deadletters_choose_policy(linked.facts, p_policies) p
-                WHERE p.max_recoveries > 0 AND (p.mode = 'repeat' OR p.mode = 'recover' AND NOT p_needs_repeat))
+                WHERE p.max_recoveries > 0 AND (p.mode = 'repeat' OR (p.mode = 'recover' AND NOT p_needs_repeat)))
          ORDER BY 1);
 END $$;
 
 -- Returns whether the policies of a letter and of its linked tasks also recover tasks that may have done their work.
--- No policy undoes a person's decision to revoke a task.
+-- No policy undoes an operator's decision to revoke a task.
 CREATE FUNCTION deadletters_may_repeat(p_letter uuid, p_policies jsonb DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -133,8 +140,10 @@ BEGIN
            AND deadletters_get_manual_links(p_letter, p_policies, true) = '{}');
 END $$;
 
--- Returns when a letter is due after p_sends sends. The delay doubles with each, and is scaled to 50-100% by the
--- random end of the letter's id, so that every call computes the same time. It is never less than the first delay.
+-- Returns when a letter is due after p_sends sends. This is exponential backoff with jitter: the delay doubles with each
+-- send up to MAX_DELAY, and is then scaled to 50-100%. It is never less than the first delay.
+--
+-- The jitter comes from the last 32 bits of the letter's id, which are random, so that every call computes the same time.
 CREATE FUNCTION deadletters_get_due_at(p_letter uuid, p_failed_at timestamptz, p_first_delay_seconds integer, p_sends integer)
 RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT p_failed_at + interval '1 second' * greatest(
@@ -143,10 +152,11 @@ RETURNS timestamptz LANGUAGE sql STABLE AS $$
                * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33))
 $$;
 
--- Returns {letter id: due_at} for the new letters of a batch, choosing the policy once for each kind of failure.
+-- Returns {letter id: due_at} for the new letters of a batch, choosing the policy once for all letters with the same facts.
 -- With these times in place, deadletters_apply_policies does not have to write most letters a second time.
 --
--- p_letters: array of objects with dead_letter_id, is_new and the letter's facts, except for the p_shared_facts of all.
+-- p_letters: an array of objects with dead_letter_id, is_new and the letter's facts.
+-- p_shared_facts: the facts that are the same for all letters, which p_letters omits.
 CREATE FUNCTION deadletters_get_first_due_times(p_letters jsonb, p_shared_facts jsonb, p_now timestamptz)
 RETURNS jsonb LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -154,16 +164,17 @@ BEGIN
         SELECT jsonb_object_agg(letter.id, p_now + interval '1 second' * p.first_delay_seconds)
           FROM (SELECT to_jsonb(l) - 'dead_letter_id' AS facts, array_agg(l.dead_letter_id) AS ids
                   FROM jsonb_to_recordset(p_letters) AS l(dead_letter_id uuid, is_new boolean, {{fact_columns}})
-                 WHERE l.is_new GROUP BY 1) kind
-         CROSS JOIN LATERAL deadletters_choose_policy(kind.facts || p_shared_facts, NULL) p
-         CROSS JOIN LATERAL unnest(kind.ids) AS letter(id)
+                 WHERE l.is_new GROUP BY 1) same_facts
+         CROSS JOIN LATERAL deadletters_choose_policy(same_facts.facts || p_shared_facts, NULL) p
+         CROSS JOIN LATERAL unnest(same_facts.ids) AS letter(id)
          WHERE p.mode <> 'manual' AND NOT p.awaits_error);
 END $$;
 
 -- Returns the count of sends with which a new imported letter starts.
 --
--- A message that fails again can return without its token. So a letter continues the count of one with the same digest,
--- whose send has left in the last day and has had no confirmed outcome. Only the 100 newest of those are read.
+-- A recovered message that fails again can return without the token that identifies its letter. So a new letter continues the
+-- count of an earlier letter with the same digest, if that was sent within MAX_WAIT and has had no confirmed outcome. Only the
+-- 100 newest letters with that digest and a count are read.
 CREATE FUNCTION deadletters_get_inherited_count(p_source text, p_digest text, p_now timestamptz) RETURNS integer
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
