@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db.models import DateTimeField, Exists, F, Max, OuterRef, Q, QuerySet, Value
+from django.db.models import BooleanField, DateTimeField, Exists, F, Func, Max, OuterRef, Q, QuerySet, Value
 from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Coalesce, Greatest, Now
 
@@ -67,8 +67,10 @@ MAX_BACKOFFS_ENDED = 5_000
 MAX_OTHER_OUTCOMES = 1_000
 """How many of the latest outcomes of all runs are searched for a success in the gate's group."""
 
-_IS_AT_GATE = Q(next_recovery_at=F("due_since") + MAX_WAIT)
-"""Matches the letters that wait in a policy's run. No column stores that fact: `add_letters` sets these two times."""
+_IS_AT_GATE = Q(
+    Func("next_recovery_at", "due_since", function="deadletters_has_joined_gate", output_field=BooleanField())
+)
+"""Matches the letters that wait in a policy's run. `decide.sql` explains how their two times show that."""
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
 """Matches the letters of tasks that beat has sent."""
 _UNRELEASED_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk"), sends_left__isnull=False)
@@ -98,7 +100,8 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
         Coalesce("due_since", Value(now)), Value(interrupted_at, DateTimeField()), Value(resumed_at, DateTimeField())
     )
     letters = DeadLetter.objects.filter(pk__in=decisions)
-    letters.update(due_since=due_since, next_recovery_at=due_since + MAX_WAIT)
+    deadline = Func(due_since, function="deadletters_get_gate_deadline")
+    letters.update(due_since=due_since, next_recovery_at=deadline)
     if letters.filter(_IS_PERIODIC).exists():
         duplicates.skip_older_periodic(run)
     wake_dispatcher()

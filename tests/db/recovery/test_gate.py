@@ -1,6 +1,6 @@
 """The gate of a policy's run. `test_outages.py` covers the policy's schedule."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from django.db import DatabaseError, transaction
@@ -10,7 +10,8 @@ from deadletters.conf import conf
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.lifecycle.policies.apply import process_updates
-from deadletters.lifecycle.rules import HELD, RECOVERED, REDELIVERED
+from deadletters.lifecycle.policies.decisions import decide
+from deadletters.lifecycle.rules import HELD, MAX_WAIT, RECOVERED, REDELIVERED
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -21,13 +22,14 @@ from deadletters.models import (
     RecoveryRun,
     RunState,
 )
-from deadletters.recovery import services
+from deadletters.recovery import gate, services
 from deadletters.recovery.waits import WaitKind, get_wait
 from deadletters.triage.groups.merging import merge_groups
 from deadletters.triage.groups.refingerprint import update_groups
 from deadletters.triage.groups.services import change_group
 from deadletters.triage.letters.services import change_letter, recover
 from queues import Terminal, send
+from queues.db import execute
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_run
@@ -73,6 +75,20 @@ def fail_messages(payloads, stream=None):
     for payload in payloads:
         send("test.N", payload, stream=stream)
     drain_inbox()
+
+
+def test_letter_may_wait_for_the_same_time_across_a_change_to_daylight_saving_time(start_waiting):
+    dead_letter_messages(2)
+    run = start_waiting()
+    letters = own(DeadLetter).filter(recovery_attempts=0)
+    day_before_change = datetime(2100, 3, 27, 12, tzinfo=UTC)
+    letters.update(due_since=day_before_change)
+    execute("SET LOCAL TIME ZONE 'Europe/Berlin'")
+
+    gate.add_letters(run, decide([letters.get().pk], now=timezone.now()))
+
+    execute("SET LOCAL TIME ZONE 'UTC'")
+    assert letters.get().next_recovery_at == day_before_change + MAX_WAIT
 
 
 def test_run_tries_another_letter_each_minute_and_recovers_all_when_the_error_clears(shop, start_waiting):

@@ -186,15 +186,19 @@ RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
      CROSS JOIN LATERAL deadletters_get_recovery_pause(l.source_table) pause
 $$;
 
--- Returns true if a letter's two times show that it has joined a gate, and NULL if either is NULL.
+-- Returns the next_recovery_at of a letter that has joined a gate. The gate sends the letter, so the scheduler only has to
+-- hold it if it still waits MAX_WAIT after it fell due.
+CREATE FUNCTION deadletters_get_gate_deadline(p_due_since timestamptz) RETURNS timestamptz LANGUAGE sql STABLE AS $$
+    SELECT p_due_since + {{max_wait}}
+$$;
+
+-- Returns true if a letter has joined a gate, and NULL if either of its two times is NULL.
 --
--- next_recovery_at is when the scheduler checks a letter next, which is usually the end of its delay. Once the letter has
--- joined a gate, the gate sends it, and the scheduler only has to hold it if it still waits MAX_WAIT after due_since. So
--- add_letters (recovery/gate.py) and step 4 set next_recovery_at to exactly that deadline. No other column of the letter
--- says which of the two meanings applies.
+-- next_recovery_at is when the scheduler checks a letter next. That is usually the end of the letter's delay, but in a gate
+-- it is exactly the deadline above. No other column of the letter says which of the two meanings applies.
 CREATE FUNCTION deadletters_has_joined_gate(p_next_recovery_at timestamptz, p_due_since timestamptz) RETURNS boolean
 LANGUAGE sql STABLE AS $$
-    SELECT p_next_recovery_at = p_due_since + {{max_wait}}
+    SELECT p_next_recovery_at = deadletters_get_gate_deadline(p_due_since)
 $$;
 
 -- Step 2: returns when a letter's policy would send it.
@@ -331,9 +335,8 @@ DECLARE
             THEN greatest(CASE WHEN p_schedule.sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
         WHEN p_decision = 'in_flight' AND p_schedule.sends_left > 0 AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
-        -- The gate sends the letter, so the scheduler only has to hold it after MAX_WAIT. See deadletters_has_joined_gate.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
-            THEN coalesce(p_letter.due_since + {{max_wait}}, v_due_at)
+            THEN coalesce(deadletters_get_gate_deadline(p_letter.due_since), v_due_at)
         WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at END;
 BEGIN
     -- A constraint rejects later times, so one letter with a bad timestamp would otherwise fail every scan.
