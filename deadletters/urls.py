@@ -32,8 +32,11 @@ from deadletters.web.letters import (
 from deadletters.web.queues import bulk as message_bulk
 from deadletters.web.queues import messages, subscriptions
 from deadletters.web.queues import views as queues
+from deadletters.web.recovery import actions as run_actions
+from deadletters.web.recovery import detail as run_detail
+from deadletters.web.recovery import listing as run_listing
+from deadletters.web.recovery import patch as run_patch
 from deadletters.web.recovery import pauses as recovery_pauses
-from deadletters.web.recovery import views as runs
 from deadletters.web.subjects import affected, erasure
 from deadletters.web.subjects import detail as subject_detail
 from deadletters.web.subjects import listing as subject_listing
@@ -109,16 +112,16 @@ urlpatterns = [
     path("subject/erase", erasure.erase, name="subject_erase"),
     path("subject/notes", subject_notes.add_note, name="subject_add_note"),
     # Recovery runs
-    path("runs/", runs.run_list, name="run_list"),
+    path("runs/", run_listing.run_list, name="run_list"),
     path("runs/pause", recovery_pauses.pause, name="recovery_pause"),
     path("runs/resume", recovery_pauses.resume, name="recovery_resume"),
-    path("runs/prepare", runs.create, name="run_create"),
-    path("runs/<uuid:run_id>/", runs.detail, name="run_detail"),
-    path("runs/<uuid:run_id>/preview", runs.preview, name="run_preview"),
+    path("runs/prepare", run_actions.create, name="run_create"),
+    path("runs/<uuid:run_id>/", run_detail.detail, name="run_detail"),
+    path("runs/<uuid:run_id>/preview", run_detail.preview, name="run_preview"),
     path("runs/<uuid:run_id>/destination", destinations.choose_for_run, name="run_destination"),
-    path("runs/<uuid:run_id>/patch", runs.edit_patch, name="run_patch"),
-    path("runs/<uuid:run_id>/start", runs.start, name="run_start"),
-    path("runs/<uuid:run_id>/state", runs.change_state, name="run_action"),
+    path("runs/<uuid:run_id>/patch", run_patch.edit_patch, name="run_patch"),
+    path("runs/<uuid:run_id>/start", run_actions.start, name="run_start"),
+    path("runs/<uuid:run_id>/state", run_actions.change_state, name="run_action"),
     # Recovery policies
     path("policies/", policies.policy_list, name="policy_list"),
     path("policies/add", policies.add, name="policy_add"),

@@ -1,0 +1,5 @@
+"""The pages of recovery runs. A run recovers many letters, and has one *item* for each letter.
+
+Start with `actions`: `create` prepares a run, and `start` confirms it. In between, the run's page (`detail`) shows the
+*review*, which consists of a preview of the letters and the start form. After the start, it shows the *progress*.
+"""

@@ -26,7 +26,7 @@ from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.triage.groups import refingerprint
 from deadletters.triage.letters import services
 from deadletters.triage.letters.services.bulk import bulk_triage
-from deadletters.web.recovery import views as run_views
+from deadletters.web.recovery import review as run_review
 from queues import Terminal
 from queues.core.exceptions import NotReady
 from queues.models import Destination, OutboxMessage
@@ -217,7 +217,7 @@ def test_bulk_retry_skips_letters_with_warnings(memory, letter, operator):
 
 @pytest.mark.parametrize("inline_limit", [0, 100])
 def test_run_review_shows_every_distinct_warning(page, memory, operator, monkeypatch, inline_limit):
-    monkeypatch.setattr(run_views, "MAX_INLINE_PREVIEW", inline_limit)
+    monkeypatch.setattr(run_review, "MAX_INLINE_PREVIEW", inline_limit)
     warnings = [f"Warning {number}." for number in range(30)]
     for start in range(0, 30, 10):
         memory.add(warnings=[WARNING, *warnings[start : start + 10]])

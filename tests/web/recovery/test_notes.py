@@ -62,7 +62,7 @@ def test_note_is_shown_above_the_button(page, target):
 
 
 def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
-    monkeypatch.setattr("deadletters.web.recovery.views.MAX_INLINE_PREVIEW", 1)
+    monkeypatch.setattr("deadletters.web.recovery.review.MAX_INLINE_PREVIEW", 1)
     first, *others = [create_customer_letter(1), *(create_customer_letter(2) for _ in range(6))]
     for target in TARGETS:
         add_note(first, target, target)

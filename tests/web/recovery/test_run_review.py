@@ -12,7 +12,8 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.triage.groups import rollup
 from deadletters.web.common.selection import SELECTED
-from deadletters.web.recovery import forms, views
+from deadletters.web.recovery import forms
+from deadletters.web.recovery import review as run_review
 from queues.models import InboxMessage
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_run, create_user
@@ -160,7 +161,7 @@ def test_warning_links_to_the_group_that_is_still_failing(page):
 
 
 def test_review_counts_letters_by_error_and_lists_them_on_request(page, monkeypatch):
-    monkeypatch.setattr(views, "MAX_BREAKDOWN_ROWS", 2)
+    monkeypatch.setattr(run_review, "MAX_BREAKDOWN_ROWS", 2)
     run = create_run([create_letter(error=f"{name}Error: x") for name in ["Key"] * 3 + ["Type"] * 2 + ["OS"]])
     rollup.roll_up()
 
@@ -174,7 +175,7 @@ def test_review_counts_letters_by_error_and_lists_them_on_request(page, monkeypa
 
 
 def test_preview_of_a_large_run_loads_separately(page, run, monkeypatch):
-    monkeypatch.setattr(views, "MAX_INLINE_PREVIEW", 0)
+    monkeypatch.setattr(run_review, "MAX_INLINE_PREVIEW", 0)
 
     placeholder = select_one(page.get(run.get_absolute_url()), "#preview")
 

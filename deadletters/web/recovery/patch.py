@@ -1,0 +1,74 @@
+"""The page that sets a run's JSON Patch, which the run applies to the payload of each letter."""
+
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_http_methods
+
+from deadletters.audit.descriptions import FieldChange
+from deadletters.audit.log import authorize
+from deadletters.base import permissions
+from deadletters.base.exceptions import StaleChange
+from deadletters.models import RecoveryRun
+from deadletters.recovery import patching, services
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import VersionedActionForm
+from deadletters.web.common.params import allow_params
+from deadletters.web.recovery.detail import get_group, render_state_conflict
+from deadletters.web.recovery.forms import PatchForm
+from queues.masking.text import mask_text
+
+
+@require_permission(permissions.EDIT_PAYLOAD)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params()
+def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
+    """Preview, save or remove the JSON Patch of a run that has not started. `step` names the pressed button."""
+    run = get_object_or_404(RecoveryRun, pk=run_id)
+    authorize(request.user, permissions.EDIT_PAYLOAD, sources=run.sources)
+    if not run.awaits_start:
+        if request.method == "POST":
+            return render_state_conflict(request, run)
+        return redirect(run)
+
+    # A patch may contain a secret, so only its author sees the text.
+    own_patch = run.patch if run.patched_by == request.user.get_username() else ""
+    form = PatchForm(request.POST or None, initial={"row_version": run.row_version, "patch": own_patch})
+    step = request.POST.get("step")
+    if step == "remove":
+        form.fields["patch"].required = False
+    if not form.is_valid():
+        return _render_patch(request, run, form)
+    patch = form.cleaned_data["patch"]
+    if patch and step != "save":
+        return _render_patch(request, run, form, dry_run=patching.dry_run(run, patch))
+    try:
+        services.set_patch(user=request.user, run_id=run_id, patch=patch, row_version=form.cleaned_data["row_version"])
+    except StaleChange:
+        add_patch_conflict(form, run)
+        return _render_patch(request, run, form)
+    except ValidationError:
+        return render_state_conflict(request, run)
+    return redirect(run)
+
+
+def _render_patch(
+    request: HttpRequest, run: RecoveryRun, form: PatchForm, dry_run: patching.DryRun | None = None
+) -> HttpResponse:
+    context = {"run": run, "group": get_group(run), "form": form, "dry_run": dry_run}
+    return render(request, "deadletters/recovery/patch.html", context, status=form.status_code)
+
+
+def add_patch_conflict(form: VersionedActionForm, run: RecoveryRun) -> None:
+    """Reject an outdated form, and show the run's current patch and destination.
+
+    Those are the only options of a run that can change before its start.
+    """
+    run.refresh_from_db()
+    patch = _("Set by %(user)s") % {"user": run.patched_by} if run.patch else _("None")
+    destination = mask_text(run.destination) or _("Default")
+    changes = [FieldChange(_("JSON Patch"), None, patch), FieldChange(_("Destination"), None, destination)]
+    form.add_conflict(changes, row_version=run.row_version)

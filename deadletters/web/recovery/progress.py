@@ -1,0 +1,164 @@
+"""The context that describes a run's progress: its counts, its items and their results."""
+
+from datetime import datetime
+from typing import Any
+
+from django.http import HttpRequest
+from django.urls import reverse
+from django.utils import timezone
+
+from deadletters.base import permissions
+from deadletters.base.filters import ItemFilter, LetterFilter
+from deadletters.base.filters.selection import Matching, parse_scope
+from deadletters.base.rights import get_allowed_sources
+from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunState
+from deadletters.recovery.progress import Progress
+from deadletters.recovery.queries import runs
+from deadletters.recovery.waits import WaitKind, get_wait
+from deadletters.recovery.window import FAILED
+from deadletters.triage.groups.queries import lookup
+from deadletters.triage.letters.queries import timeline
+from deadletters.triage.letters.queries.counts import count_letters
+from deadletters.triage.letters.queries.rows import get_newest_rows
+from deadletters.triage.letters.queries.sources import get_filter_value
+from deadletters.web.common import cli_hints
+from queues.masking.text import mask_text
+from queues.store.controls import database_now
+from queues.workers import heartbeat
+
+MAX_LIVE_REASONS = 50_000
+"""The skip reasons of a run with more letters are not counted while it is running, because that reads all its items."""
+
+
+def load_status(run: RecoveryRun) -> dict[str, Any]:
+    """Return the part of the context that every poll needs. Its `version` changes whenever the page should."""
+    plan = runs.get_plan(run)
+    counts = runs.count_items(run.pk)
+    progress = Progress.for_run(run, counts, canary=plan.canary if plan else 0)
+    is_build_missing = _is_build_missing(run, progress)
+    wait = get_wait(run)
+
+    version_parts: list[object] = [run.state, run.row_version, is_build_missing, *counts.values()]
+    seen_at = None
+    if wait:
+        seen_at = database_now()  # The page's forms send this time back to `services.end_wait`.
+        version_parts.append(wait.kind)
+        for time in (wait.until, wait.next_send_at, wait.due_at):
+            if time:
+                version_parts.append(int(time.timestamp()))
+    return {
+        "plan": plan,
+        "progress": progress,
+        "wait": wait,
+        "seen_at": seen_at,
+        "is_build_missing": is_build_missing,
+        "version": ".".join(map(str, version_parts)),
+    }
+
+
+def _is_build_missing(run: RecoveryRun, progress: Progress) -> bool:
+    """Return True if a run still has letters to retry on a build of this project that no live worker runs."""
+    if not run.is_build_retry or run.generation_source:
+        return False
+    if progress.waiting + progress.in_flight == 0:
+        return False
+    return all(build.name != run.generation for build in heartbeat.get_live_builds())
+
+
+def get_run_context(
+    request: HttpRequest, run: RecoveryRun, status: dict[str, Any], filters: ItemFilter
+) -> dict[str, Any]:
+    """Return the context of a run's page, including its review. `status` is the result of `load_status`."""
+    now = timezone.now()
+    progress = status["progress"]
+    context = {
+        **status,
+        "run": run,
+        "now": now,
+        "filters": filters,
+        "timeline": timeline.for_run(run),
+        "audit_query": f"run={run.pk}",
+        "commands": cli_hints.for_run(request, run),
+        "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources),
+        "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(run.sources),
+        "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),
+    }
+    if filters.state or not run.awaits_start:
+        context |= _get_items_context(run, filters)
+    context |= _get_results_context(run, progress, now)
+    if run.offers_policy:
+        context["policy_url"] = _get_policy_url(request, run)
+    if run.started_at and _can_estimate_end(status):
+        plan = status["plan"]
+        elapsed = (now - (run.opened_at or run.started_at)).total_seconds()
+        context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
+    if not progress.is_active:
+        context |= _get_new_matches_context(run)
+    return context
+
+
+def _can_estimate_end(status: dict[str, Any]) -> bool:
+    """Return False if the run lacks its build, if recovery is paused, or if it waits with no letter left to send."""
+    if status["is_build_missing"]:
+        return False
+    wait = status["wait"]
+    if not wait:
+        return True
+    return wait.kind != WaitKind.RECOVERY_PAUSED and status["progress"].waiting > 0
+
+
+def _get_new_matches_context(run: RecoveryRun) -> dict[str, Any]:
+    """Return the number of letters that newly match the run's filter, and that filter's query string."""
+    count = runs.count_new_matches(run)
+    if not count:
+        return {}
+    scope = parse_scope(run.scope)
+    if not isinstance(scope, Matching):
+        return {}
+    return {"new_match_count": count, "scope_query": scope.filters.query()}
+
+
+def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
+    """Return the URL of a new policy's form, filled in from a failed canary, or "" if the user could not save it."""
+    allowed = get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER)
+    canaries = run.items.filter(state__in=[*FAILED, ItemState.TIMED_OUT]).values("dead_letter_id")
+    letters = DeadLetter.objects.filter(allowed.as_filter(), pk__in=canaries)
+    letter = letters.only("source_table", "message_type", "error_fingerprint").first()
+    if letter is None:
+        return reverse("deadletters:policy_add") if allowed.covers(run.sources) else ""
+    group = lookup.get_by_fingerprint(letter.error_fingerprint or "")
+    if group is None or mask_text(letter.message_type) != letter.message_type:
+        return reverse("deadletters:policy_add")
+    query = {"group": str(group.pk), "source": get_filter_value(letter.source_table), "type": letter.message_type}
+    return reverse("deadletters:policy_add", query=query)
+
+
+def _get_items_context(run: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
+    """Return a page of the run's items, each with its letter's row and the error of its pending retry."""
+    page = runs.list_items(run.pk, filters, failures_first=True)
+    letter_ids = [item.dead_letter_id for item in page.rows]
+    rows = {row.letter.pk: row for row in get_newest_rows(letter_ids, filters.size)}
+    retrying_ids = [item.dead_letter_id for item in page.rows if item.is_retrying and not item.ended_at]
+    errors = runs.get_retry_errors(retrying_ids)
+    return {
+        "items": [(item, rows.get(item.dead_letter_id), errors.get(item.dead_letter_id)) for item in page.rows],
+        "next_cursor": page.next,
+    }
+
+
+def _get_results_context(run: RecoveryRun, progress: Progress, now: datetime) -> dict[str, Any]:
+    """Return the details of the results so far. Each is queried only if the page can show it."""
+    context: dict[str, Any] = {}
+    is_stopping_or_ended = run.stop_reason or run.has_ended
+    lacks_outcomes = progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)
+    if is_stopping_or_ended and lacks_outcomes:
+        context["has_queued_messages"] = runs.has_queued_messages(run)
+    if progress.counts.get(ItemState.RECOVERED):
+        warned = LetterFilter(status="recovered", logged_warning_in=str(run.pk))
+        context["logged_warnings"] = count_letters(warned, now=now)
+        context["logged_warnings_query"] = warned.query()
+    if progress.failed:
+        context["errors"] = runs.count_errors(run.pk)
+    if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:
+        context["reasons"] = runs.count_reasons(run.pk)
+    return context
