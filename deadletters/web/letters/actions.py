@@ -14,7 +14,7 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 from django_htmx.http import HttpResponseClientRedirect
 
-from deadletters.audit.log import authorize
+from deadletters.audit.log import authorize, authorize_letter
 from deadletters.base.display import dates
 from deadletters.base.exceptions import error_message
 from deadletters.base.labels import letter_count
@@ -27,6 +27,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import NoteCheckingForm
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.notes import NoteForm
 from deadletters.web.common.users import get_owner_warning
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import (
@@ -62,10 +63,11 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
-    # If the status forbids a recovery, skip the check for changes. The service then refuses with a better explanation,
-    # and audits the attempt.
-    blocking_status = form.action.get_blocking_status(letter)
-    is_valid = form.is_valid() if blocking_status else form.is_valid_and_current()
+    if form.action.get_blocking_status(letter):
+        # Skip the check for changes, so that the service refuses with a better explanation and audits the attempt.
+        is_valid = form.is_valid()
+    else:
+        is_valid = form.is_valid_and_current()
     if not is_valid:
         return render_letter(request, letter, status=form.status_code, rejected_form=form)
 
@@ -118,16 +120,13 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
 @require_permission(ACTIONS["note"].permission)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Add a note, which is accepted in any state. With `hold`, also hold the letter.
-
-    The service validates the text after it has checked the letter's source, so 403 takes precedence over 422.
-    """
+    """Add a note, which is accepted in any state. With `hold`, also hold the letter."""
     letter = get_letter_or_404(dead_letter_id, lock=True, with_payload=False)
-    text = request.POST.get("text", "")
-    try:
-        note = services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
-    except ValidationError as error:
-        return _render_rejected_note(request, letter, text, error)
+    authorize_letter(request.user, ACTIONS["note"].permission, letter.pk)
+    form = NoteForm(request.POST)
+    if not form.is_valid():
+        return _render_rejected_note(request, letter, form)
+    note = services.add_note(dead_letter_id=letter.pk, text=form.cleaned_data["text"], user=request.user)
 
     if request.POST.get("hold"):
         return _hold_after_note(request, letter)
@@ -137,16 +136,14 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return redirect_to_letter(request, letter.pk)
 
 
-def _render_rejected_note(request: HttpRequest, letter: DeadLetter, text: str, error: ValidationError) -> HttpResponse:
+def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteForm) -> HttpResponse:
     """Show the error and the submitted text, in the notes section for htmx and otherwise on the whole page."""
     status = HTTPStatus.UNPROCESSABLE_ENTITY
     if wants_fragment(request):
-        context = get_notes_context(request, letter)
-        context["note_error"] = error_message(error)
-        context["note_text"] = text
+        context = get_notes_context(request, letter) | form.get_error_context()
         return render(request, "deadletters/components/notes.html", context, status=status)
     letter_with_payload = get_letter_or_404(letter.pk)
-    return render_letter(request, letter_with_payload, status=status, note_error=error_message(error), note_text=text)
+    return render_letter(request, letter_with_payload, status=status, **form.get_error_context())
 
 
 def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> HttpResponse:

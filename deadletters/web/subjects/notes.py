@@ -3,17 +3,17 @@
 from http import HTTPStatus
 
 from django.contrib import messages
-from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST
 
 from deadletters.base import permissions
-from deadletters.base.exceptions import error_message
 from deadletters.triage.letters import services
+from deadletters.triage.letters.services.notes import authorize_subject_note
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.notes import NoteForm
 from deadletters.web.subjects.detail import get_notes_context, get_page_context
 from deadletters.web.subjects.params import build_subject_url, get_subject_or_404
 
@@ -21,16 +21,15 @@ from deadletters.web.subjects.params import build_subject_url, get_subject_or_40
 @require_permission(permissions.TRIAGE)
 @require_POST
 def add_note(request: HttpRequest) -> HttpResponse:
-    """Add a note to a subject. If the text is invalid, show it again with status 422.
-
-    The service validates the text after it has checked the user's sources, so 403 takes precedence over 422.
-    """
+    """Add a note to a subject. If the text is invalid, show it again with status 422."""
     subject_type, subject_id = get_subject_or_404(request)
-    text = request.POST.get("text", "")
-    try:
-        services.add_subject_note(subject_type=subject_type, subject_id=subject_id, text=text, user=request.user)
-    except ValidationError as error:
-        return _render_rejected_note(request, subject_type, subject_id, text, error)
+    authorize_subject_note(request.user, subject_type, subject_id)
+    form = NoteForm(request.POST)
+    if not form.is_valid():
+        return _render_rejected_note(request, subject_type, subject_id, form)
+    services.add_subject_note(
+        subject_type=subject_type, subject_id=subject_id, text=form.cleaned_data["text"], user=request.user
+    )
 
     if wants_fragment(request):
         context = get_notes_context(request, subject_type, subject_id)
@@ -39,9 +38,7 @@ def add_note(request: HttpRequest) -> HttpResponse:
     return redirect(build_subject_url("subject_detail", subject_type, subject_id))
 
 
-def _render_rejected_note(
-    request: HttpRequest, subject_type: str, subject_id: str, text: str, error: ValidationError
-) -> HttpResponse:
+def _render_rejected_note(request: HttpRequest, subject_type: str, subject_id: str, form: NoteForm) -> HttpResponse:
     """Show the error and the submitted text, in the notes section for htmx and otherwise on the whole page."""
     if wants_fragment(request):
         template = "deadletters/components/notes.html"
@@ -49,6 +46,5 @@ def _render_rejected_note(
     else:
         template = "deadletters/subjects/detail.html"
         context = get_page_context(request, subject_type, subject_id)
-    context["note_error"] = error_message(error)
-    context["note_text"] = text
+    context |= form.get_error_context()
     return render(request, template, context, status=HTTPStatus.UNPROCESSABLE_ENTITY)

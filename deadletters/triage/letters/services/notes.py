@@ -30,14 +30,17 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
     """Add a note to either a letter or a group. A repeated submission returns the existing note.
 
     Raises:
-        PermissionDenied: The user may not triage the letter, or any letter of the group.
+        PermissionDenied: The user may not triage the letter, or may triage none of the group's letters.
         ObjectDoesNotExist: There is no such letter or group.
         ValidationError: The text is blank or too long.
     """
-    letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])
+    if group_id:
+        letters = select_group_letters(group_id)
+    else:
+        letters = DeadLetter.objects.filter(pk__in=[dead_letter_id])
     actor = authorize_selection(user, ACTIONS["note"].permission, letters)
     text = clean_note(text)
-    # The lock makes the second of two concurrent submissions see the first.
+    # Lock the letter or group, so that the second of two concurrent submissions sees the first as a duplicate.
     if dead_letter_id and not group_id:
         letter = DeadLetter.objects.select_for_update(no_key=True).only("recovery_status").get(pk=dead_letter_id)
         ACTIONS["note"].check_status(letter)
@@ -46,7 +49,8 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
     else:
         raise TypeError("Pass exactly one of dead_letter_id and group_id.")
 
-    if duplicate := find_duplicates(text, actor).filter(dead_letter_id=dead_letter_id, group_id=group_id).first():
+    duplicate = find_duplicates(text, actor).filter(dead_letter_id=dead_letter_id, group_id=group_id).first()
+    if duplicate:
         return duplicate
     note = Note.objects.create(dead_letter_id=dead_letter_id, group_id=group_id, text=text, author=actor.name)
     if dead_letter_id:
@@ -57,33 +61,48 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
 
 @transaction.atomic
 def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any) -> Note:
-    """Add a note to a subject, which needs no letter. A repeated submission returns the existing note.
+    """Add a note to a subject, even if it has no letters. A repeated submission returns the existing note.
 
     Raises:
-        PermissionDenied: The user may not triage, or see `explain_subject_refusal`.
+        PermissionDenied: See `authorize_subject_note`.
         ValidationError: The text is blank or too long.
     """
-    actor = authorize_ignoring_limits(user, ACTIONS["note"].permission)
-    if refusal := explain_subject_refusal(user, subject_type, subject_id):
-        raise SourceDenied(refusal)
+    actor = authorize_subject_note(user, subject_type, subject_id)
     text = clean_note(text)
     key = get_subject_key(subject_type, subject_id)
-    # The first lock makes the second of two concurrent submissions see the first. The other delays a purge of the
-    # subject's last letter until the note is visible to it.
+    # A subject has no row of its own, so an advisory lock makes the second of two concurrent submissions see the first.
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.subject_note'), hashtext(%s))", [key.hex])
+    # This row lock delays a purge of the subject's last letter until the purge can see the note.
     links = DeadLetterSubject.objects.filter(subject_key=key).order_by("dead_letter_id")
     links.select_for_update().only("subject_key").first()
 
-    if duplicate := find_duplicates(text, actor).filter(subject_key=key).first():
+    duplicate = find_duplicates(text, actor).filter(subject_key=key).first()
+    if duplicate:
         return duplicate
     note = Note.objects.create(subject_key=key, text=text, author=actor.name)
-    # The entry outlives a purge of the subject's letters, so it does not name the subject.
+    # The audit entry outlives a purge of the subject's letters, so it does not name the subject.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note
 
 
+def authorize_subject_note(user: Any, subject_type: str, subject_id: str) -> Actor:
+    """Check that a user may add a note to a subject, and return the actor for the audit log.
+
+    Raises:
+        PermissionDenied: The user may not triage, or `explain_subject_refusal` returns a reason.
+    """
+    actor = authorize_ignoring_limits(user, ACTIONS["note"].permission)
+    refusal = explain_subject_refusal(user, subject_type, subject_id)
+    if refusal:
+        raise SourceDenied(refusal)
+    return actor
+
+
 def explain_subject_refusal(user: Any, subject_type: str, subject_id: str) -> str:
-    """Return why a user's limits forbid a note: they cover none of the subject's letters and queues. Otherwise ""."""
+    """Return the reason why a user's sources do not allow a note on a subject, or "" if they do.
+
+    A permission can be limited to some sources. One letter or queued message of the subject in such a source is enough.
+    """
     permission = ACTIONS["note"].permission
     allowed = get_allowed_sources(user, permission)
     if allowed.is_all:
@@ -115,7 +134,7 @@ def clean_note(text: str) -> str:
 
 
 def find_duplicates(text: str, actor: Actor) -> QuerySet[Note]:
-    """Return recent notes with this text that are still the actor's latest on their target."""
+    """Return the actor's recent notes with this text, unless the actor has since written another in the same place."""
     same_target = (
         Q(dead_letter=OuterRef("dead_letter")) | Q(group=OuterRef("group")) | Q(subject_key=OuterRef("subject_key"))
     )

@@ -1,0 +1,23 @@
+"""The form in `components/notes.html`, which adds a note."""
+
+from typing import Any
+
+from django import forms
+
+from deadletters.triage.letters.services.notes import clean_note
+
+
+class NoteForm(forms.Form):
+    """Validates a note by the rules of the services. They normalise the text, so the form leaves it unchanged."""
+
+    # CharField would reject a NUL character, which the services accept.
+    text = forms.Field(required=False)
+
+    def clean_text(self) -> str:
+        text: str = self.cleaned_data["text"] or ""
+        clean_note(text)
+        return text
+
+    def get_error_context(self) -> dict[str, Any]:
+        """Return the context with which `components/notes.html` shows a rejected text and its error."""
+        return {"note_error": str(self.errors["text"][0]), "note_text": self.data.get("text", "")}
