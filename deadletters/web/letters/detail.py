@@ -53,6 +53,7 @@ MAX_REVEAL_CHOICES = 100
 
 
 def _check_list(query: str) -> str:
+    """Return the problem with a value of `LIST_PARAM`, or "" if it is valid."""
     try:
         _parse_list(query)
     except ValidationError as exc:
@@ -75,19 +76,24 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return render(request, "deadletters/letters/detail.html", context)
 
 
-def _get_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
-    """Return None for a recovering letter, because its attempts do not change its row."""
+def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
+    """Return values that change whenever the page does, or None if the view must check for itself.
+
+    The result is None for a recovering letter, because the attempts of its recovery do not change its row.
+    """
     letters = DeadLetter.objects.filter(pk=dead_letter_id).exclude(recovery_status=RecoveryStatus.RECOVERING)
     row = letters.values_list("row_version", "next_recovery_at").first()
-    return (row, get_actions_state()) if row else None
+    if row is None:
+        return None
+    return row, get_actions_state()
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params("seen", **{LIST_PARAM: _check_list})
-@skip_unchanged(_get_state)
+@skip_unchanged(_get_poll_state)
 def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Refresh a letter's page. Returns 204 while `seen` is still its poll token."""
+    """Refresh a letter's page. Return 204 if `seen`, the poll token of the loaded page, is still current."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
     letter = get_letter_or_404(dead_letter_id, with_payload=False)
@@ -213,53 +219,89 @@ def _list_secret_pointers(document: MaskedJSON) -> list[str]:
 
 
 def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | None = None) -> dict[str, Any]:
+    """Return the context of `letters/detail.html`. `before` selects an older page of the timeline."""
     now = timezone.now()
     records = queries.get_records(letter)
-    history = timeline.for_letter(letter, before)
-    newest_history = timeline.for_letter(letter, with_errors=False) if before else history
-    recover_form = RecoverForm(letter)
-    wait = get_wait(letter, now=now)
     contents = mask_letter(letter)
-    task = describe_task(letter.message_type, contents)
-    is_decoded = letter.origin is not None and contents.payload.is_decoded
-    headline = mask_error_line(letter.error_text or "")
-    builds = [*(occurrence.generation for occurrence in records.occurrences), *letter.retried_on_generations]
-    context = {
-        **get_notes_context(request, letter),
+    wait = get_wait(letter, now=now)
+    recover_form = RecoverForm(letter)
+
+    history = timeline.for_letter(letter, before)
+    newest_history = history
+    if before:  # The poll token depends on the newest event, which an older page lacks.
+        newest_history = timeline.for_letter(letter, with_errors=False)
+
+    return {
         "letter": letter,
         "records": records,
-        "latest": next(iter(records.occurrences), None),
-        "headline": headline,
-        "is_one_line_error": "\n" not in (letter.error_text or "").strip(),
         "contents": contents,
-        "task": task,
-        "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
-        "attempts": count_attempts(letter, records.occurrences, retries=task.retries if task else 0),
         "wait": wait,
-        "eta": get_eta(letter) if is_recoverable(letter) else None,
-        "stream": streams.get_stream_context(letter),
-        "other_letters": queries.list_other_letters(letter),
-        "stream_name": queries.get_stream_name(letter),
-        "group_others": counts.count_similar_letters(letter),
-        "similar": related.get_similar(letter, next(iter(records.subjects), None)),
         "timeline": history,
         "is_older_page": before is not None,
         "poll_token": _get_poll_token(letter, newest_history, wait, recover_form.notes),
-        "list_query": get_list_query(request),
-        "commands": cli_hints.for_letter(request, letter),
-        "replay": cli_hints.for_replay(letter, contents),
+        "recover_form": recover_form,
+        "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
+        **get_notes_context(request, letter),
+        **_get_failure_context(letter, contents, records.occurrences),
+        **_get_actions_context(request, letter, contents, wait),
+        # Related letters
+        "stream": streams.get_stream_context(letter),
+        "stream_name": queries.get_stream_name(letter),
+        "other_letters": queries.list_other_letters(letter),
+        "group_others": counts.count_similar_letters(letter),
+        "similar": related.get_similar(letter, next(iter(records.subjects), None)),
+        **queries.get_notices(letter),
+        **_get_list_context(request, letter, now),
+    }
+
+
+def _get_failure_context(
+    letter: DeadLetter, contents: MaskedLetter, occurrences: Sequence[Occurrence]
+) -> dict[str, Any]:
+    """Describe the letter's task, its error, its attempts and its builds. `occurrences` start with the latest."""
+    error_text = letter.error_text or ""
+    task = describe_task(letter.message_type, contents)
+
+    occurrence_builds = [occurrence.generation for occurrence in occurrences]
+    builds = []
+    for build in [letter.generation, *occurrence_builds, *letter.retried_on_generations]:
+        if build and build not in builds:
+            builds.append(build)
+
+    return {
+        "latest": next(iter(occurrences), None),
+        "headline": mask_error_line(error_text),
+        "is_one_line_error": "\n" not in error_text.strip(),
+        "task": task,
+        "builds": builds,
+        "attempts": count_attempts(letter, occurrences, retries=task.retries if task else 0),
+    }
+
+
+def _get_actions_context(
+    request: HttpRequest, letter: DeadLetter, contents: MaskedLetter, wait: LetterWait | None
+) -> dict[str, Any]:
+    """Describe the actions that the page offers, and the commands that it suggests."""
+    # The page of an imported letter may show a decoded view of bytes that are not JSON. That view cannot be edited.
+    is_decoded = letter.origin is not None and contents.payload.is_decoded
+    return {
         "actions": ACTIONS,
         "is_recoverable": is_recoverable(letter),
-        "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
-        "recover_form": recover_form,
-        "triage_forms": _get_triage_forms(request, letter, wait),
-        "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
-        "download_form": DownloadForm(),
+        "eta": get_eta(letter) if is_recoverable(letter) else None,
         "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
         "call_choices": queries.get_call_choices(letter),
         "unnamed_notice": _(destinations.UNNAMED_NOTICE),
-        **queries.get_notices(letter),
+        "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
+        "triage_forms": _get_triage_forms(request, letter, wait),
+        "download_form": DownloadForm(),
+        "commands": cli_hints.for_letter(request, letter),
+        "replay": cli_hints.for_replay(letter, contents),
     }
+
+
+def _get_list_context(request: HttpRequest, letter: DeadLetter, now: datetime) -> dict[str, Any]:
+    """Describe the list from which the letter was opened, if any, and the letter's neighbours in it."""
+    context: dict[str, Any] = {"list_query": get_list_query(request)}
     filters = _get_list_filter(request)
     if filters is not None:
         context["list_filter"] = filters
@@ -269,13 +311,12 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
 
 
 def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait | None) -> dict[str, TriageActionForm]:
+    """Return a form for each triage action that the user is offered, by the action's name."""
     actions = get_buttons(letter)
-    if (
-        letter.recovery_status == RecoveryStatus.HELD
-        and wait
-        and wait.decision in (Decision.IN_RUN, Decision.RECOVERY_PAUSED)
-    ):
-        actions.insert(0, ACTIONS["hold"])  # The run overrides the letter's hold, but not a new one.
+    waits_for_recovery = wait is not None and wait.decision in (Decision.IN_RUN, Decision.RECOVERY_PAUSED)
+    if letter.recovery_status == RecoveryStatus.HELD and waits_for_recovery:
+        # A run can include a held letter, but skips it if an operator holds it again.
+        actions.insert(0, ACTIONS["hold"])
     forms = {}
     for action in actions:
         if action.is_permitted(request.user, letter):
@@ -288,9 +329,12 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
 def _get_poll_token(
     letter: DeadLetter, history: timeline.Timeline, wait: LetterWait | None, notes: Sequence[Note]
 ) -> str:
-    newest = history.events[0].at.timestamp() if history.events else 0
+    """Return a digest that changes with the letter, its newest event, its wait and its related notes."""
+    newest_event_at = history.events[0].at.timestamp() if history.events else 0
+    decision = wait.decision if wait else None
     due_at = wait.until.timestamp() if wait and wait.until else 0
-    return get_digest(letter.row_version, newest, wait and wait.decision, due_at, [note.pk for note in notes])
+    note_ids = [note.pk for note in notes]
+    return get_digest(letter.row_version, newest_event_at, decision, due_at, note_ids)
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter | None:
