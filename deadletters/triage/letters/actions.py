@@ -31,7 +31,7 @@ class Action:
         permission: Needed in every interface. An action that sends a letter, or lets a policy send it, must
             need `permissions.RECOVER`.
         statuses: The statuses in which the action is allowed.
-        explain_obstacle: Returns why the action is refused for a letter in such a status, or "". See `get_obstacle`.
+        explain_obstacle: Returns why the action is refused although the status allows it, or "". See `get_obstacle`.
         obstacle_columns: The columns that `explain_obstacle` reads.
         values: The new values of the letter's columns. A function is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
@@ -70,13 +70,17 @@ class Action:
 
     def get_blocking_status(self, letter: DeadLetter) -> str | None:
         """Return the name of the letter's status, such as "given_up", if it does not allow this action."""
-        return None if letter.recovery_status in self.statuses else _STATUS_NAMES[letter.recovery_status]
+        if letter.recovery_status in self.statuses:
+            return None
+        return _STATUS_NAMES[letter.recovery_status]
 
     def get_obstacle(self, letter: DeadLetter) -> str:
         """Return the status or restriction that prevents this action, as the end of "The letter is …", or ""."""
         if status := self.get_blocking_status(letter):
             return get_label(status)
-        return self.explain_obstacle(letter) if self.explain_obstacle else ""
+        if self.explain_obstacle:
+            return self.explain_obstacle(letter)
+        return ""
 
     def check_reason(self, reason: str) -> None:
         """Raise `ValidationError` if a required reason is blank."""
@@ -91,6 +95,7 @@ class Action:
             raise ValidationError({"action": ValidationError(message % params, code="wrong_status")})
 
     def get_values(self) -> dict[str, Any]:
+        """Return `values`, with each function replaced by its result."""
         return {name: value() if callable(value) else value for name, value in self.values.items()}
 
     @property
@@ -105,6 +110,7 @@ class Action:
 
     @property
     def cancels_recovery(self) -> bool:
+        """True if the action, applied to a recovering letter, cancels a recovery that has not been sent."""
         return RECOVERING in self.statuses and cancels_recovery(self.values)
 
     @property
@@ -115,7 +121,11 @@ class Action:
         """Return True if the action is allowed, and the letter does not already have its `values`."""
         if letter.recovery_status == RECOVERING and self.cancels_recovery:
             return True
-        return not self.get_obstacle(letter) and bool(not self.values or get_differences(letter, self.get_values()))
+        if self.get_obstacle(letter):
+            return False
+        if not self.values:
+            return True
+        return bool(get_differences(letter, self.get_values()))
 
     def has_button_for(self, status: int | None) -> bool:
         """Return True if the dashboard offers the action for letters in a status. None stands for any status."""
@@ -244,17 +254,18 @@ def cancels_recovery(values: Mapping[str, Any]) -> bool:
 
 
 def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that would change a letter.
-
-    A recovering letter keeps its status. Its disposition takes effect when the recovery ends. Holding a letter
-    that its group holds makes the hold the letter's own, and reopening a letter does not end its hold.
-    """
+    """Return those of an action's values that would change a letter, adjusted to the letter's state."""
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        # If the letter's group holds it, the hold becomes the letter's own.
         values = {**values, "held_by_group": None}
-    if letter.recovery_status == GIVEN_UP and letter.hold_reason and values.get("recovery_status") == OPEN:
+    is_reopening = letter.recovery_status == GIVEN_UP and values.get("recovery_status") == OPEN
+    if is_reopening and letter.hold_reason:
+        # Reopening a letter does not end its hold.
         values = {**values, "recovery_status": HELD}
+
     differences = {name: value for name, value in values.items() if value != getattr(letter, name)}
     if letter.recovery_status == RECOVERING:
+        # A recovering letter keeps its status. Its disposition takes effect when the recovery ends.
         differences.pop("recovery_status", None)
     if letter.recovery_status == REDELIVERED and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
         differences.pop("operator_disposition", None)

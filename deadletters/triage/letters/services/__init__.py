@@ -8,8 +8,9 @@ from deadletters.triage.letters.services.changes import ChangeSet
 from deadletters.triage.letters.services.edit import edit_payload, restore_payload
 from deadletters.triage.letters.services.notes import MAX_NOTE, add_note, add_subject_note
 from deadletters.triage.letters.services.purge import purge_letters
+from deadletters.triage.letters.services.recovery import RecoverResponse, choose_destination, recover
 from deadletters.triage.letters.services.reveal import reveal_value
-from deadletters.triage.letters.services.triage import RecoverResponse, change_letter, choose_destination, recover
+from deadletters.triage.letters.services.triage import change_letter
 
 __all__ = [
     "MAX_NOTE",

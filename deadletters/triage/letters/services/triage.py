@@ -1,9 +1,8 @@
-"""Recover or triage a single letter."""
+"""Apply triage actions, such as Hold, Give up and Assign, to letters."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from datetime import datetime
+from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
@@ -19,15 +18,11 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.base.removals import REMOVED_FIELDS
 from deadletters.base.wakeups import wake_scheduler
-from deadletters.client.messaging.messages import SIGNATURE_CHANGED
-from deadletters.connectors import destinations
-from deadletters.connectors.refusals import release_rerouted
 from deadletters.contents.payloads.secrets import get_masked_warnings
 from deadletters.lifecycle import transitions
 from deadletters.lifecycle.policies.apply import cancel_unwanted_recoveries
 from deadletters.lifecycle.policies.decisions import apply_policies
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, Event, get_statuses
-from deadletters.lifecycle.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition, FailureGroup, ItemState, RecoveryItem, RecoveryStatus
 from deadletters.triage.letters.actions import (
     ACTIONS,
@@ -42,8 +37,6 @@ from deadletters.triage.letters.queries.released import find_released_messages
 from deadletters.triage.letters.reopening import mark_done_before
 from deadletters.triage.letters.services.changes import ChangeSet
 from queues.db import fetch_all
-from queues.models import Source
-from queues.workers import wakeups
 
 _ACTION_BY_DISPOSITION: Mapping[object, str] = {
     action.values["operator_disposition"]: name
@@ -53,167 +46,6 @@ _ACTION_BY_DISPOSITION: Mapping[object, str] = {
 """The first action in the table that sets each disposition."""
 _EVENT_BY_STATUS = {OPEN: Event.RELEASE, HELD: Event.HOLD, GIVEN_UP: Event.GIVE_UP}
 _REOPENABLE = get_statuses(Event.REOPEN)
-
-
-@dataclass(frozen=True, kw_only=True)
-class RecoverResponse:
-    """The result of a recovery request. After a conflict, `by` and `at` identify the latest recovery, if any.
-
-    `warnings` are the masked warnings that the user has yet to acknowledge.
-    """
-
-    result: RecoverResult
-    by: str = ""
-    at: datetime | None = None
-    warnings: Sequence[str] = ()
-
-    @property
-    def is_sent(self) -> bool:
-        return self.result is RecoverResult.SENT
-
-
-@transaction.atomic
-def recover(
-    *,
-    dead_letter_id: UUID,
-    user: Any,
-    reason: str = "",
-    row_version: int | None = None,
-    destination: str = "",
-    ignore_eta: bool = False,
-    acknowledge_warnings: bool = False,
-    by_name: bool = False,
-    by_position: bool = False,
-) -> RecoverResponse:
-    """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
-
-    Args:
-        dead_letter_id: The letter to recover.
-        user: The acting user.
-        reason: An optional comment for the audit log.
-        row_version: The version of the letter that the user saw.
-        destination: First choose this queue. See `choose_destination`.
-        ignore_eta: Send a task now that is scheduled for later, even if its recovery is already waiting for that time.
-        acknowledge_warnings: The user has read the letter's warnings. Without it, only notices let it be sent.
-        by_name: Let the worker move arguments, so that they keep their stored names.
-        by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
-
-    Raises:
-        PermissionDenied: The user may not recover letters.
-        DeadLetter.DoesNotExist: There is no such letter.
-        StaleChange: The letter no longer has `row_version`, or that version had another destination.
-        ValidationError: No worker's refusal offers the choice of `by_name` or `by_position`.
-    """
-    action = ACTIONS["recover"]
-    actor = authorize_letter(user, action.permission, dead_letter_id)
-    letter = _lock_letter(dead_letter_id, row_version)
-    blocking_status = action.get_blocking_status(letter)
-    if not blocking_status:
-        _check_call_choice(letter, by_name=by_name, by_position=by_position)
-    if destination and not blocking_status:
-        choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
-        letter = _lock_letter(letter.pk, None)
-    else:
-        letter = _refresh_destination(letter, row_version)
-
-    if blocking_status:
-        result = RecoverResult(blocking_status)
-        warnings: list[str] = []
-    else:
-        result, warnings = _send(letter, actor, acknowledge_warnings=acknowledge_warnings)
-    after: dict[str, Any] = {"outcome": str(result)}
-    if warnings:
-        after["warnings"] = len(warnings)
-    if (by_name or by_position) and result is RecoverResult.SENT:
-        after |= _save_call_choice(letter, by_name=by_name)
-    is_queued = result is RecoverResult.SENT or (result is RecoverResult.RECOVERING and not destination)
-    if ignore_eta and is_queued and transitions.ignore_etas([letter.pk]):
-        result = RecoverResult.SENT
-        after |= {"outcome": str(result), "ignore_eta": True}
-    log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
-
-    if result is not RecoverResult.SENT:
-        return _explain_rejection(letter, result, warnings)
-    DeadLetter.objects.filter(pk=letter.pk).record_operator(actor.name, reason)
-    _wake_drainer(letter)
-    return RecoverResponse(result=result)
-
-
-def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) -> None:
-    if by_name and by_position:
-        raise field_error("by_name", _("cannot be combined with a recovery by position"))
-    if by_name and not letter.fits_by_name:
-        raise field_error("by_name", _("applies only after a worker has refused arguments that would fit by name"))
-    if by_position and letter.refusal_code != SIGNATURE_CHANGED:
-        raise field_error("by_position", _("applies only after a worker has refused the task's arguments"))
-
-
-def _refresh_destination(letter: DeadLetter, row_version: int | None) -> DeadLetter:
-    """Bring the destination of an imported letter up to date, and return the current letter."""
-    if letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
-        # The user's version is stale only if it showed another destination.
-        return _lock_letter(letter.pk, row_version if letter.destination else None)
-    return letter
-
-
-def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tuple[RecoverResult, list[str]]:
-    """Try to recover a letter whose status allows it. Return the result and the letter's masked warnings."""
-    warnings = [] if letter.unrecoverable_reason else get_masked_warnings(letter)
-    if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
-        return RecoverResult.HAS_WARNINGS, warnings
-    if transitions.is_call_in_run(letter.pk):
-        return RecoverResult.SAME_CALL_RUNNING, warnings
-    return RecoverResult(transitions.recover(letter.pk, actor.name) or ""), warnings
-
-
-def _save_call_choice(letter: DeadLetter, *, by_name: bool) -> dict[str, bool]:
-    """Mark the letter's newest token as a recovery by name or else by position, and return the changed column."""
-    choice = {"by_name" if by_name else "by_position": True}
-    letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
-    return choice
-
-
-def _explain_rejection(letter: DeadLetter, result: RecoverResult, warnings: Sequence[str]) -> RecoverResponse:
-    if result is RecoverResult.HAS_WARNINGS:
-        return RecoverResponse(result=result, warnings=warnings)
-    recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")
-    by, at = recoveries.values_list("recovery_actor", "recovery_sent_at").last() or ("", None)
-    return RecoverResponse(result=result, by=by or "", at=at)
-
-
-def _wake_drainer(letter: DeadLetter) -> None:
-    # Imported letters are redelivered through the outbox, and broker letters through the inbox.
-    source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
-    wakeups.wake(Source.INBOX if source == Source.BROKER else source)
-
-
-@transaction.atomic
-def choose_destination(
-    *, dead_letter_id: UUID, user: Any, destination: str, reason: str = "", row_version: int | None = None
-) -> None:
-    """Make the recoveries of an imported letter go to one of its source's known queues, or remove the choice with "".
-
-    Raises:
-        PermissionDenied: The user may not edit the letter.
-        ValidationError: The queue is unknown, or the letter cannot be edited or sent.
-        StaleChange: The letter no longer has `row_version`.
-    """
-    actor = authorize_letter(user, ACTIONS["edit"].permission, dead_letter_id)
-    letter = _lock_letter(dead_letter_id, row_version)
-    replace(ACTIONS["edit"], label=_("Choose destination")).check_status(letter)
-    if destination:
-        if not letter.is_routable:
-            raise field_error("destination", _("cannot be chosen for this letter"))
-        destinations.check_choice([letter.source_table], destination)
-    before = {"destination": letter.destination}
-    destinations.decide(letter, destination)
-    letter.row_version += 1
-    letter.save(update_fields=destinations.COLUMNS)
-    apply_policies([letter.pk])
-    action, after = "choose_destination" if destination else "reset_destination", {"destination": letter.destination}
-    log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
-    if letter.destination and after != before and ACTIONS["release"].is_permitted(user, letter):
-        release_rerouted([letter.pk], actor)
 
 
 @transaction.atomic
@@ -254,7 +86,7 @@ def change_letter(
     for permission in [each.permission for each in requested.values()] or [permissions.TRIAGE]:
         actor = authorize_letter(user, permission, dead_letter_id)
 
-    letter = _lock_letter(dead_letter_id, row_version)
+    letter = lock_letter(dead_letter_id, row_version)
     if disposition == Disposition.NONE and ACTIONS["reopen"].applies_to(letter):
         authorize_letter(user, ACTIONS["reopen"].permission, dead_letter_id)
         requested[action] = ACTIONS["reopen"]
@@ -409,7 +241,8 @@ def _copy_group_holds(ids: Sequence[UUID]) -> None:
     letters.update(held_by_group=Coalesce(Subquery(held_groups.values("pk")), "held_by_group"))
 
 
-def _lock_letter(dead_letter_id: UUID, row_version: int | None) -> DeadLetter:
+def lock_letter(dead_letter_id: UUID, row_version: int | None) -> DeadLetter:
+    """Lock and return a letter. Raise `StaleChange` if `row_version` is given and is no longer the letter's."""
     columns = ("row_version", "source_table", "origin", "destination", *TRIAGE_COLUMNS)
     letter = DeadLetter.objects.locked().only(*columns).get(pk=dead_letter_id)
     if row_version not in (None, letter.row_version):
