@@ -1,4 +1,8 @@
-"""The options of a recovery run: canary, window, rate limit and stop rule."""
+"""The options of a recovery run: canary, window, rate limit and stop rule.
+
+A run first sends a few letters, its *canaries*. The *window* is the number of letters that may then be in flight, which
+means sent but without an outcome. It grows as letters succeed. The *stop rule* ends a run in which too many fail.
+"""
 
 import math
 from collections.abc import Mapping
@@ -20,11 +24,12 @@ MAX_RAMP = 1_000.0
 MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
 MAX_COUNTED = 10**9
+"""Bounds the limits up to which a run counts its successes. See `Plan.get_success_limit`."""
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
 
 
 class Duplicates(models.TextChoices):
-    """How a run sends letters that are the same call."""
+    """How a run sends identical calls: letters that would run the same task with the same arguments."""
 
     SEQUENTIAL = "sequential", gettext_lazy("Send all, one at a time")
     CONCURRENT = "concurrent", gettext_lazy("Send all, concurrently")
@@ -49,9 +54,12 @@ class Plan:
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         skip_noted: Skip and hold letters that have a note, or whose subject has one, when the run is confirmed.
-        by_name: Let workers move the arguments of the letters that have one of `refused_signatures`.
-        by_position: Send the letters that have one of `refused_signatures` without their parameter names.
-        refused_signatures: Set when the run starts, because sending a letter removes its refusal.
+        by_name: For letters with one of `refused_signatures`, let the worker move the arguments, so that they keep
+            their stored parameter names.
+        by_position: Send letters with one of `refused_signatures` without their parameter names, so that the worker
+            passes the arguments in their stored order.
+        refused_signatures: The task signatures of the letters whose arguments a worker has refused. They are stored
+            when the run starts, because sending a letter removes its refusal.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -122,7 +130,7 @@ class Plan:
         return min(self.canary + int((self.ramp - 1) * succeeded), self.in_flight)
 
     def get_success_limit(self) -> int:
-        """Return a number of successes beyond which the window does not depend on their number."""
+        """Return a number of successes at which the window has stopped growing, so that counting can stop."""
         to_open_window = self.in_flight / (self.ramp - 1) if self.ramp > 1 else 0
         return math.ceil(min(max(self.canary, to_open_window), MAX_COUNTED)) + 1
 
@@ -134,7 +142,9 @@ class Plan:
         """Return True if the stop rule applies. A completed canary is judged by its failure rate alone."""
         if self.stop_failures is None or not failed:
             return False
-        return failed / completed >= self.stop_share and (is_canary or failed >= self.stop_failures)
+        if failed / completed < self.stop_share:
+            return False
+        return is_canary or failed >= self.stop_failures
 
     def describe(self) -> str:
         """Return a translated one-line summary."""

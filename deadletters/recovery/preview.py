@@ -29,6 +29,7 @@ T = TypeVar("T")
 MAX_BREAKDOWN_ROWS = 8
 SECTION_TIMEOUT_SECONDS = 3
 
+# The title and the description of each risk, by its key.
 _RISK_LABELS = {
     "handled_before": (
         gettext_noop("Already processed"),
@@ -110,7 +111,13 @@ _RISK_LABELS = {
 
 @dataclass(frozen=True, kw_only=True)
 class Breakdown:
-    """The most common values as (value, count) rows, plus `other_letters` letters with `other_values` other values."""
+    """The run's letters, counted by one attribute, such as their source.
+
+    Attributes:
+        rows: The most common values, each with its number of letters.
+        other_letters: The number of letters with any other value.
+        other_values: The number of those other values.
+    """
 
     title: str
     rows: Sequence[tuple[str, int]]
@@ -168,15 +175,21 @@ def build_preview(run_id: UUID) -> Preview:
     errors, ages = _load(queries.summarize_failures, run_id, now) or (None, None)
     run_risks = list(_find_risks(run_id, type_counts or (), errors, now))
     has_refusals = any(risk.key == "refused" for risk in run_risks)
+    breakdowns = None
+    if type_counts is not None:
+        breakdowns = list(_build_breakdowns(type_counts))
+    call_choices: Sequence[CallChoice] = ()
+    if has_refusals:
+        call_choices = _load(_find_call_choices, run_id) or ()
     return Preview(
-        breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
+        breakdowns=breakdowns,
         errors=errors,
         ages=ages,
         order=_load(queries.summarize_order, run_id),
         identical_calls=_load(queries.count_identical_calls, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
         risks=run_risks,
-        call_choices=(_load(_find_call_choices, run_id) or ()) if has_refusals else (),
+        call_choices=call_choices,
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,
         now=now,
     )
@@ -189,22 +202,30 @@ def load_notes(run: RecoveryRun, page: int = 1) -> RunNotes | None:
 
 def count_expected(run: RecoveryRun) -> int | None:
     """Return the preview's number of expected errors, or None if the run is not ready or the query has failed."""
-    affected = _load(risks.find_expected, run.pk) if run.state == RunState.READY else None
+    if run.state != RunState.READY:
+        return None
+    affected = _load(risks.find_expected, run.pk)
     return affected.count if affected else None
 
 
 def count_identical_calls(run: RecoveryRun) -> IdenticalCalls | None:
     """Return the preview's identical calls, or None if the run is not ready or the query has failed."""
-    return _load(queries.count_identical_calls, run.pk) if run.state == RunState.READY else None
+    if run.state != RunState.READY:
+        return None
+    return _load(queries.count_identical_calls, run.pk)
 
 
 def _load(query: Callable[..., T], *args: Any) -> T | None:
+    """Return `query(*args)`, or None if the query fails or times out."""
     return load_section(f"preview: {query.__name__}", lambda: query(*args), seconds=SECTION_TIMEOUT_SECONDS).value
 
 
 def _find_call_choices(run_id: UUID) -> list[CallChoice]:
-    letters = (get_letter(row.letter_id) for row in queries.find_refused_signatures(run_id))
-    return [choice for letter in letters for choice in get_call_choices(letter)]
+    """Return the ways to pass the arguments that workers have refused, from one letter for each signature."""
+    choices: list[CallChoice] = []
+    for row in queries.find_refused_signatures(run_id):
+        choices.extend(get_call_choices(get_letter(row.letter_id)))
+    return choices
 
 
 def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
@@ -223,15 +244,18 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
 def _find_risks(
     run_id: UUID, type_counts: Sequence[TypeCount], errors: Sequence[ErrorCount] | None, now: datetime
 ) -> Iterator[Risk]:
+    """Yield each risk that affects a letter, or whose check has failed. A failed check has None in `results`."""
+    task_risks = _load(risks.find_task_risks, run_id)
+    failed_task_risks = dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
         "scheduled": _load(risks.find_scheduled, run_id, now),
         "expected": _load(risks.find_expected, run_id),
-        **(_load(risks.find_task_risks, run_id) or dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])),
+        **(task_risks or failed_task_risks),
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": None if errors is None else risks.find_failing_now(errors, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
-        **risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
+        **risks.find_warnings(run_id),  # Not optional, because starting the run acknowledges these warnings.
         "exchange": _load(risks.find_exchange_changes, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
         "rerouted": _load(risks.find_rerouted, run_id),
@@ -253,5 +277,6 @@ def _find_risks(
 
 def _build_risk(key: str, affected: Affected | None) -> Risk:
     title, description = _RISK_LABELS[key]
-    count, names = (affected.count, affected.names) if affected else (None, ())
-    return Risk(key=key, title=_(title), description=_(description), count=count, names=names)
+    if affected is None:
+        return Risk(key=key, title=_(title), description=_(description), count=None, names=())
+    return Risk(key=key, title=_(title), description=_(description), count=affected.count, names=affected.names)

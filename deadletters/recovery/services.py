@@ -1,5 +1,8 @@
 """Recovery run services, used by views, the admin, the CLI and the scheduler.
 
+An operator's run takes two steps. `prepare` creates the run, whose *snapshot* fixes the list of its letters. After the
+operator has seen the preview, `start` confirms the run. Only then does the dispatcher send letters.
+
 A function that takes a `user` checks the recover permission for the run's sources, changes the run and writes an audit
 entry in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a `ValidationError` for the field
 "state" if the run's state does not allow the action.
@@ -54,12 +57,15 @@ MAX_REASON_LENGTH = 1_000
 def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None, destination: str = "") -> UUID:
     """Create a run that selects its letters and then waits for `start`. Return its id.
 
-    The run skips the letters of sources that the user may not recover. If that is all of them, it is refused.
-    For `destination`, see `set_destination`.
+    The run skips the letters of sources that the user may not recover. If the user may recover none of the letters,
+    `PermissionDenied` is raised. For `destination`, see `set_destination`.
     """
     sources = get_allowed_sources(user, permissions.RECOVER)
-    is_limited = not sources.is_all and user.has_perm(permissions.RECOVER)
-    actor = authorize_selection(user, permissions.RECOVER, *(snapshot.get_querysets(scope) if is_limited else ()))
+    if not sources.is_all and user.has_perm(permissions.RECOVER):  # The permission is limited to some sources.
+        actor = authorize_selection(user, permissions.RECOVER, *snapshot.get_querysets(scope))
+    else:
+        actor = authorize_selection(user, permissions.RECOVER)
+
     is_small = isinstance(scope, Letters)
     if isinstance(scope, Matching):
         group_id = group_id or scope.filters.group_id
@@ -69,14 +75,21 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
         actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason
     )
     if destination:
-        selected = [each.order_by().values_list("source_table", flat=True) for each in snapshot.get_querysets(scope)]
-        run.sources = sorted({name for names in selected for name in names.distinct() if name in sources})
+        run.sources = sorted(source for source in _find_sources(scope) if source in sources)
         _save_destination(user, run, destination, reason)
     if is_small:
-        dispatch_run(run.pk)
+        dispatch_run(run.pk)  # The run has not been started, so this only takes its snapshot.
     else:
         wakeups.wake_dispatcher()
     return run.run_id
+
+
+def _find_sources(scope: Scope) -> set[str]:
+    """Return the sources of a scope's letters."""
+    sources: set[str] = set()
+    for letters in snapshot.get_querysets(scope):
+        sources.update(letters.order_by().values_list("source_table", flat=True).distinct())
+    return sources
 
 
 def start_automatic(
@@ -195,13 +208,14 @@ def start(
     details = {"plan": plan.as_json(), "letters": waiting}
     if run.warned_count:
         details["letters_with_warnings"] = run.warned_count
-    if to_skip := _count_to_skip(run_id, plan):
+    to_skip = _count_to_skip(run_id, plan)
+    if to_skip:
         details["to_skip"] = to_skip
     _audit_and_wake(actor, run, "run_start", details, reason)
 
 
 def _check_count(count: int | None, waiting: int) -> None:
-    """Require the user's `count` to be the number of waiting letters. Only a small run can do without it."""
+    """Require the user's `count` to be the number of waiting letters. A small run needs no `count`."""
     if count is not None and count != waiting:
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
     if count is None and waiting > CONFIRM_ABOVE:
@@ -219,7 +233,7 @@ def _count_to_skip(run_id: UUID, plan: Plan) -> int:
 
 @transaction.atomic
 def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Stop sending until the run is resumed, and take back the queued recoveries."""
+    """Stop sending until the run is resumed, and withdraw the recoveries that are still queued."""
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.RUNNING and not (run.state == RunState.READY and run.starts_at):
         raise _state_error(_("The run is not running."), "not_running")
@@ -232,7 +246,10 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
 
 @transaction.atomic
 def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Continue a paused run. One that has paused itself passes its canary, unless that has failed in the meantime."""
+    """Continue a paused run.
+
+    If the run has paused itself, its canary counts as passed, unless the run now has a reason to stop.
+    """
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.PAUSED:
         raise _state_error(_("The run is not paused."), "not_paused")
@@ -250,7 +267,7 @@ def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
 
 @transaction.atomic
 def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | None = None) -> None:
-    """Let a run continue without what it is waiting for: its start time, the observation of its canary, or outcomes.
+    """Let a run continue instead of waiting for its start time, the observation of its canary, or outcomes.
 
     Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
     such canaries, and the run never passes its canary because of them. A policy's run sends its next canary,
@@ -259,7 +276,8 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
     """
     actor, run = _authorize_and_lock(user, run_id)
-    wait, seen_at = get_wait(run), seen_at or database_now()
+    wait = get_wait(run)
+    seen_at = seen_at or database_now()
     if not (wait and wait.can_end and wait.since <= seen_at):
         raise _state_error(_("The run has no wait that can be ended."), "not_waiting")
     details: dict[str, Any] = {"wait": wait.kind.value}
@@ -340,16 +358,22 @@ def _save_destination(user: Any, run: RecoveryRun, destination: str, reason: str
 
 
 def _authorize_and_lock(user: Any, run_id: UUID, *, allow_queued: bool = False) -> tuple[Actor, RecoveryRun]:
-    """Check the permission and lock a run that is neither stopping nor ended or, if allowed, has queued messages."""
+    """Check the permission and lock a run. Raise `ValidationError` if the run is stopping or has ended.
+
+    With `allow_queued`, such a run is accepted while it still has queued messages.
+    """
     authorize_ignoring_limits(user, permissions.RECOVER)
     run = RecoveryRun.objects.select_for_update().get(pk=run_id)
     actor = authorize(user, permissions.RECOVER, sources=run.sources)
-    if (run.stop_reason or run.has_ended) and not (allow_queued and runs.has_queued_messages(run)):
-        raise _state_error(_("The run has already finished or been stopped."), "ended")
+    if run.stop_reason or run.has_ended:
+        is_accepted = allow_queued and runs.has_queued_messages(run)
+        if not is_accepted:
+            raise _state_error(_("The run has already finished or been stopped."), "ended")
     return actor, run
 
 
 def _lock_unstarted(user: Any, run_id: UUID, row_version: int | None) -> tuple[Actor, RecoveryRun]:
+    """Check the permission, and lock a run that awaits its start and still has `row_version`, if that is given."""
     actor, run = _authorize_and_lock(user, run_id)
     if not run.awaits_start:
         raise _state_error(_("The run is not ready, or has already been started."), "not_ready")
@@ -360,21 +384,29 @@ def _lock_unstarted(user: Any, run_id: UUID, row_version: int | None) -> tuple[A
 
 def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
     """Check that the user may choose the plan, and that its options can apply to the run's letters."""
-    waiting = run.items.filter(state=ItemState.WAITING)
+    if plan.duplicates != Duplicates.NEWEST:
+        return
+    # The run gives up the older ones among identical calls, which is a triage action.
+    authorize(user, permissions.TRIAGE, sources=run.sources)
+
+    # A Celery task without a call ID, such as a member of a chord, is known to be a call of its own.
     is_celery_task = Q(origin__contains={"message_format": CELERY_FORMAT}, origin__isnull=False)
-    if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
-        authorize(user, permissions.TRIAGE, sources=run.sources)
-        # A Celery task without a call ID, such as a member of a chord, is known to be a call of its own.
-        letters = DeadLetter.objects.filter(pk__in=waiting.filter(call_id=None).values("dead_letter_id"))
-        if letters.exclude(is_celery_task).exists():
-            raise field_error("duplicates", _("cannot be closed, because some letters cannot be compared as calls"))
-        if sources := describe_unconfirmed_calls(run):
-            problem = _("cannot be closed, because nothing would confirm a success in %(sources)s")
-            raise field_error("duplicates", problem % {"sources": sources})
+    items_without_call_id = run.items.filter(state=ItemState.WAITING, call_id=None)
+    letters = DeadLetter.objects.filter(pk__in=items_without_call_id.values("dead_letter_id"))
+    if letters.exclude(is_celery_task).exists():
+        raise field_error("duplicates", _("cannot be closed, because some letters cannot be compared as calls"))
+
+    unconfirmed_sources = describe_unconfirmed_calls(run)
+    if unconfirmed_sources:
+        problem = _("cannot be closed, because nothing would confirm a success in %(sources)s")
+        raise field_error("duplicates", problem % {"sources": unconfirmed_sources})
 
 
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
-    """Return the signatures that `by_name` or `by_position` covers. Refuse a choice that no sent letter would get."""
+    """Return the task signatures that workers have refused, and to which `by_name` or `by_position` applies.
+
+    Raises `ValidationError` if the option would apply to none of the letters that the run sends.
+    """
     option = "by_name" if plan.by_name else "by_position"
     rows = [row for row in preview.find_refused_signatures(run_id) if plan.by_position or row.fits_by_name]
     if not rows:

@@ -1,4 +1,8 @@
-"""Resolve a run's scope to a fixed list of items, before anything is sent."""
+"""Take a run's *snapshot*: turn its scope into a fixed list of items, before anything is sent.
+
+The *scope* describes the letters, by their ids, a filter or a build. Each selected letter gets one item, whose position
+orders the sending. The item stores the letter's version, so that the run can skip a letter that changes later.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -29,6 +33,12 @@ MAX_FINGERPRINTS = 100
 """Fingerprints stored on a run without a group, so that group pages can find the run."""
 MAX_WARNINGS = 100
 
+# Create an item for each selected letter. Return their number, and those of their sources that the run may send.
+#   letters   reads the letters, and decides which ones are skipped from the start.
+#   numbered  gives them their positions. Tasks that are scheduled for later come last.
+#   inserted  writes the items.
+# `_insert_items` fills in {selection}, a query for the letters' ids, and {recoveries}, which is `_RECOVERIES_SQL` or 0.
+#
 # An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
 # "LATERAL (... LIMIT 1)" forces a lookup by key. With outdated statistics, a join may take quadratic time.
 _INSERT_ITEMS_SQL = f"""
@@ -46,7 +56,8 @@ WITH letters AS MATERIALIZED (
                 WHEN l.recovery_status = {RecoveryStatus.REDELIVERED} THEN 'redelivered'
                 WHEN l.origin IS NOT NULL AND l.destination IS NULL
                      AND (%s = '' OR l.origin ? 'unrecoverable_reason') THEN 'no_destination'
-                -- Its wait may end before its turn, and nobody would have acknowledged its warnings.
+                -- Skip a letter whose warning says to wait. That wait may end before the letter's turn, and the run
+                -- would then send it although nobody has acknowledged its warnings.
                 WHEN l.may_have_warnings
                     THEN nullif(deadletters_get_warning_restriction(l.dead_letter_id), 'has_warnings')
            END AS skip_reason
@@ -94,7 +105,8 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 
-# The index on positions starts with the state, and has those of tried items after the others.
+# The highest position in a run, ignoring the `TRIED_POSITION` that is added to the position of a failed item. The index
+# on positions starts with the state, so the query looks up two maxima for each state: without and with those items.
 _LAST_POSITION_SQL = """
 SELECT coalesce(max(last.position %% %(tried)s), 0)
   FROM unnest(%(states)s::text[]) AS s(state), unnest(ARRAY[%(tried)s, 2 * %(tried)s::bigint]) AS bound
@@ -103,6 +115,7 @@ SELECT coalesce(max(last.position %% %(tried)s), 0)
         WHERE i.run_id = %(run)s AND i.state = s.state AND i.position < bound) last
 """
 
+# Make the items of a policy's run wait again, with the current version of their letters. See `gate` for such runs.
 _WAIT_AGAIN_SQL = """
 UPDATE deadletters_recovery_items i
    SET (cycle, row_version, call_id) = (
@@ -116,6 +129,8 @@ UPDATE deadletters_recovery_items i
  WHERE i.dead_letter_id = ANY (%(letters)s::uuid[]) AND (i.run_id = %(run)s AND i.state <> 'sent') IS TRUE
 """
 
+# The waiting items whose letters have warnings. `blocking` has those warnings that need an acknowledgement, which are
+# all but the notices. It is NULL if there are none.
 _WARNED_ITEMS_SQL = """
     SELECT i.item_id, i.dead_letter_id, w.warnings, w.blocking
       FROM deadletters_recovery_items i
@@ -129,8 +144,8 @@ _WARNED_ITEMS_SQL = """
        AND cardinality(w.warnings) > 0
 """
 
-# Each row has a warning, a letter with it, the number of distinct warnings, and the number of letters with more than
-# a notice.
+# One row for each distinct warning, blocking ones first, with one letter that has it. Every row repeats two totals: the
+# number of distinct warnings, and the number of letters with a blocking warning.
 _WARNINGS_SQL = f"""
 WITH items AS MATERIALIZED ({_WARNED_ITEMS_SQL})
 SELECT warning, min(dead_letter_id::text)::uuid AS letter_id,
@@ -139,6 +154,7 @@ SELECT warning, min(dead_letter_id::text)::uuid AS letter_id,
  ORDER BY bool_or(warning = ANY (blocking)) IS NOT TRUE, count(*) DESC, 1 LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
+# `a <@ b` is true if the array b contains every element of a.
 _SKIP_WARNED_SQL = f"""
 UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, ended_at = now()
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ({_WARNED_ITEMS_SQL}) w WHERE NOT w.blocking <@ %(allowed)s::text[]))
@@ -184,7 +200,10 @@ def take_snapshot(run: RecoveryRun) -> None:
 
 
 def add_letters(run: RecoveryRun, sends_left: Mapping[UUID, int]) -> None:
-    """Make locked letters wait in a policy's locked run, with their remaining sends. A letter has one item in a run."""
+    """Add letters to a policy's run. The caller has locked the run and the letters.
+
+    `sends_left` has the number of remaining sends by letter id. A letter that is already in the run reuses its item.
+    """
     known_ids = set(run.items.filter(dead_letter_id__in=sends_left).values_list("dead_letter_id", flat=True))
     if new_ids := sends_left.keys() - known_ids:
         last = fetch_value(_LAST_POSITION_SQL, {"run": run.pk, "states": ItemState.values, "tried": TRIED_POSITION})
@@ -204,31 +223,50 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     querysets = get_querysets(scope)
     for queryset in querysets:
         destinations.refresh(queryset, MAX_ITEMS)
-    queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in querysets]
-    selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
-    params = [param for _, query_params in queries for param in query_params]
-    count, sources = fetch_all(
-        _INSERT_ITEMS_SQL.format(selection=selection, recoveries=_RECOVERIES_SQL if run.is_build_retry else "0"),
-        [run.sources, run.destination, *params, run.destination, MAX_ITEMS + 1, after, run.pk],
-    )[0]
+
+    selects = []
+    selection_params: list[object] = []
+    for queryset in querysets:
+        select, select_params = queryset.values("pk").order_by().query.sql_with_params()
+        selects.append(f"({select})")
+        selection_params.extend(select_params)
+    recoveries = _RECOVERIES_SQL if run.is_build_retry else "0"
+    sql = _INSERT_ITEMS_SQL.format(selection=" UNION ALL ".join(selects), recoveries=recoveries)
+    params = [
+        run.sources,  # for 'not_permitted'
+        run.destination,  # for 'no_destination'
+        *selection_params,
+        run.destination,  # for the call ID
+        MAX_ITEMS + 1,
+        after,  # The new positions follow this one.
+        run.pk,
+    ]
+    count, sources = fetch_all(sql, params)[0]
     if isinstance(scope, Letters):
         count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})
     return count, sources
 
 
 def _save_warnings(run_id: UUID) -> None:
-    if rows := fetch_all(_WARNINGS_SQL, {"run": run_id, "limit": MAX_WARNINGS}):
-        distinct, letters = rows[0].distinct_warnings, rows[0].letters
-        warnings = [row.warning for row in rows]
-        if distinct > len(rows):  # Nobody can acknowledge a warning that the review does not show.
-            letters -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=warnings)
-        secrets = load_letter_secrets({row.letter_id for row in rows})
-        warnings = list(dict.fromkeys(secrets[row.letter_id].hide(row.warning) for row in rows))
-        RecoveryRun.objects.filter(pk=run_id).update(warnings=warnings, warned_count=letters)
+    """Store the warnings of the run's letters on the run, with their secrets hidden, for the review to show."""
+    rows = fetch_all(_WARNINGS_SQL, {"run": run_id, "limit": MAX_WARNINGS})
+    if not rows:
+        return
+    warned_count = rows[0].letters
+    if rows[0].distinct_warnings > len(rows):  # Nobody can acknowledge a warning that the review does not show.
+        shown_warnings = [row.warning for row in rows]
+        warned_count -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=shown_warnings)
+    secrets = load_letter_secrets({row.letter_id for row in rows})
+    masked_warnings = [secrets[row.letter_id].hide(row.warning) for row in rows]
+    distinct_warnings = list(dict.fromkeys(masked_warnings))
+    RecoveryRun.objects.filter(pk=run_id).update(warnings=distinct_warnings, warned_count=warned_count)
 
 
 def skip_warned_items(run_id: UUID, reason: ItemReason | Decision, allowed: Sequence[str] = ()) -> int:
-    """Skip the waiting items of a locked run whose letters have more than notices and these. Return their number."""
+    """Skip the waiting items of a locked run whose letters have warnings, and return their number.
+
+    Notices, and the warnings in `allowed`, do not cause a skip.
+    """
     return execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
 
 
