@@ -1,4 +1,4 @@
-"""Queries for the page of one subject: a summary, its notes, its letters, their history and their streams."""
+"""Queries for the page of one subject: a summary, its letters, their history and their streams."""
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
@@ -65,7 +65,9 @@ SELECT s.dead_letter_id AS letter_id FROM deadletters_subjects s
 """
 _NEWEST_FIRST = "ORDER BY dead_lettered_at DESC, dead_letter_id DESC"
 
-# Two plans for the same page. The planner cannot choose well, because subjects differ greatly in size.
+# Two queries for the same page. The planner cannot choose well, because subjects differ greatly in size.
+# `_SORT_SUBJECT` sorts all the subject's letters. `_SCAN_NEWEST` reads the newest letters of all subjects and keeps
+# those of this subject, so it may not fill the page.
 _SORT_SUBJECT = f"{_LETTERS} AND dead_letter_id = ANY (ARRAY({_SUBJECT_LETTER_IDS})) {_NEWEST_FIRST} LIMIT %(limit)s"
 _SCAN_NEWEST = f"""
 SELECT l.* FROM ({_LETTERS} AND dead_lettered_at >= '{EARLIEST_TIME}' {_NEWEST_FIRST} LIMIT %(scan_limit)s) l
@@ -151,37 +153,12 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
             named=True,
         )
     )
-    letters = sorted(sample, reverse=True)
-    fingerprints = GroupFingerprint.objects.filter(fingerprint__in={letter.error_fingerprint for letter in letters})
-    group_ids: dict[object, UUID] = {(row.fingerprint, row.version): row.group_id for row in fingerprints}
+    letters = sorted(sample, reverse=True)  # Newest first
 
-    by_error = defaultdict(list)
     by_source: defaultdict[str, Counter[int]] = defaultdict(Counter)
     for letter in letters:
         by_source[letter.source_table][letter.recovery_status] += 1
-        fingerprint = (letter.error_fingerprint, letter.error_fingerprint_version)
-        by_error[group_ids.get(fingerprint, fingerprint)].append(letter)
-    open_counts = {
-        error: sum(letter.recovery_status == RecoveryStatus.PENDING for letter in members)
-        for error, members in by_error.items()
-    }
-    top = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))[:MAX_ERRORS]
-    latest_letters: Any = DeadLetter.objects.only("message_type", "dead_lettered_at").in_bulk(
-        [by_error[error][0].pk for error in top]
-    )
-    load_error_lines(latest_letters.values())
-    errors = [
-        SubjectError(
-            group_id=error if isinstance(error, UUID) else None,
-            latest=latest,
-            message=latest.error_line or "",
-            sources=sorted({letter.source_table for letter in by_error[error]}),
-            open=open_counts[error],
-            total=len(by_error[error]),
-        )
-        for error in top
-        if (latest := latest_letters.get(by_error[error][0].pk))
-    ]
+    by_error = _group_by_error(letters)
     related = (
         DeadLetterSubject.objects.filter(dead_letter_id__in=[letter.pk for letter in letters])
         .exclude(subject_key=key)
@@ -190,12 +167,51 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
         .order_by("-letters", "subject_type", "subject_key")
     )
     return SubjectSummary(
-        errors=errors,
+        errors=_describe_top_errors(by_error),
         by_source={source: dict(by_source[source]) for source in sorted(by_source)},
-        more_errors=len(by_error) - len(top),
+        more_errors=max(len(by_error) - MAX_ERRORS, 0),
         related=list(related[:MAX_RELATED]),
         sample_size=len(letters),
     )
+
+
+def _group_by_error(letters: Sequence[Any]) -> dict[object, list[Any]]:
+    """Group letters by the id of their failure group, or by (fingerprint, version) if they have no group yet."""
+    fingerprints = GroupFingerprint.objects.filter(fingerprint__in={letter.error_fingerprint for letter in letters})
+    group_ids: dict[object, UUID] = {(row.fingerprint, row.version): row.group_id for row in fingerprints}
+    by_error: dict[object, list[Any]] = defaultdict(list)
+    for letter in letters:
+        fingerprint = (letter.error_fingerprint, letter.error_fingerprint_version)
+        by_error[group_ids.get(fingerprint, fingerprint)].append(letter)
+    return by_error
+
+
+def _describe_top_errors(by_error: Mapping[object, Sequence[Any]]) -> list[SubjectError]:
+    """Describe the errors with the most open letters, and then the most letters. Each list starts with its newest."""
+    open_counts = {}
+    for error, letters in by_error.items():
+        open_counts[error] = sum(letter.recovery_status == RecoveryStatus.PENDING for letter in letters)
+    ranked = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))
+    latest_ids = {error: by_error[error][0].pk for error in ranked[:MAX_ERRORS]}
+    latest_letters: Any = DeadLetter.objects.only("message_type", "dead_lettered_at").in_bulk(list(latest_ids.values()))
+    load_error_lines(latest_letters.values())
+
+    errors = []
+    for error, latest_id in latest_ids.items():
+        latest = latest_letters.get(latest_id)
+        if latest is None:  # The letter has been deleted in the meantime.
+            continue
+        errors.append(
+            SubjectError(
+                group_id=error if isinstance(error, UUID) else None,
+                latest=latest,
+                message=latest.error_line or "",
+                sources=sorted({letter.source_table for letter in by_error[error]}),
+                open=open_counts[error],
+                total=len(by_error[error]),
+            )
+        )
+    return errors
 
 
 def count_by_status(subject_type: str, subject_id: str) -> Mapping[int, int]:
@@ -216,17 +232,21 @@ def get_letter_page(
         "scan_limit": SCAN_LIMIT,
         "limit": PAGE_SIZE + 1,
     }
-    letters = list(DeadLetter.objects.raw(_SCAN_NEWEST, params)) if total > LARGE_SUBJECT else []
-    if len(letters) <= PAGE_SIZE:
+    letters = []
+    if total > LARGE_SUBJECT:
+        letters = list(DeadLetter.objects.raw(_SCAN_NEWEST, params))
+    if len(letters) <= PAGE_SIZE:  # The scan was skipped, or may have missed older letters.
         letters = list(DeadLetter.objects.raw(_SORT_SUBJECT, params))
     rows = with_subjects(letters[:PAGE_SIZE])
-    return CursorPage(rows=rows, next=get_cursor(rows[-1]) if len(letters) > PAGE_SIZE else None)
+    has_next_page = len(letters) > PAGE_SIZE
+    return CursorPage(rows=rows, next=get_cursor(rows[-1]) if has_next_page else None)
 
 
 def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
     """Return the streams of these letters, starting with the stream that has the most."""
     letter_counts: Counter[tuple[Queue, UUID]] = Counter()
-    for letter in (row.letter for row in rows):
+    for row in rows:
+        letter = row.letter
         if letter.stream_id:
             perspective = letter.perspective_name if letter.source_table == Source.PERSPECTIVE else None
             letter_counts[Queue(source=letter.source_table, perspective=perspective), letter.stream_id] += 1
@@ -236,11 +256,7 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
         queue__in={queue.name for queue, _stream_id in top}, stream_id__in={stream_id for _queue, stream_id in top}
     )
     blockers = {(stream.queue, stream.stream_id): stream.held_by for stream in streams}
-    letter_ids = {row.letter.stream_id: row.letter.pk for row in rows if row.letter.stream_id}
-    named = DeadLetter.objects.filter(pk__in=letter_ids.values()).only("stream_id")
-    # The name is stored beside the headers. If those are large, the page shows the stream's ID instead.
-    named = named.alias(size=select_stored_size("metadata")).filter(size__lte=SMALL_BYTES)
-    names = {letter.stream_id: get_stream_name(letter) for letter in named.annotate(stream_name=KT("metadata__stream"))}
+    names = _get_stream_names(rows)
     return [
         SubjectStream(
             queue=queue,
@@ -252,6 +268,16 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
         )
         for (queue, stream_id), count in top.items()
     ]
+
+
+def _get_stream_names(rows: Sequence[LetterRow]) -> dict[UUID | None, str | None]:
+    """Return the names of the letters' streams by stream id, reading one letter for each stream."""
+    letter_id_by_stream = {row.letter.stream_id: row.letter.pk for row in rows if row.letter.stream_id}
+    letters = DeadLetter.objects.filter(pk__in=letter_id_by_stream.values()).only("stream_id")
+    # The name is stored beside the headers. If those are large, the page shows the stream's ID instead.
+    letters = letters.alias(size=select_stored_size("metadata")).filter(size__lte=SMALL_BYTES)
+    named_letters = letters.annotate(stream_name=KT("metadata__stream"))
+    return {letter.stream_id: get_stream_name(letter) for letter in named_letters}
 
 
 def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
@@ -269,19 +295,24 @@ def get_timeline(rows: Sequence[LetterRow], notes: Sequence[Note]) -> Timeline:
         .annotate(error_prefix=ERROR_START)
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
-    latest = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
-    errors = _get_error_lines([each for each in occurrences if (each.dead_letter_id, each.number) not in latest])
+    # The rows already have the error of each letter's latest occurrence, so only the earlier errors are loaded.
+    latest_errors = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line for row in rows}
+    earlier = [each for each in occurrences if (each.dead_letter_id, each.number) not in latest_errors]
+    earlier_errors = _get_error_lines(earlier)
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
         summary = _("failed again") if occurrence.number > 1 else _("failed")
-        error = errors.get(occurrence.pk, latest.get((letter_id, occurrence.number)))
+        error = earlier_errors.get(occurrence.pk, latest_errors.get((letter_id, occurrence.number)))
         add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error or "")
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
         if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:
             add(letter_id, occurrence.recovery_ended_at, "recovered", _("recovered"))
+
     for note in Note.objects.filter(dead_letter__in=labels).order_by("-written_at", "-id")[: MAX_EVENTS + 1]:
         add(note.dead_letter_id, note.written_at, "note", _("note"), text=note.text, by=note.author)
+
+    # Notes and recoveries already have their events.
     actions = OperatorAction.objects.filter(dead_letter_id__in=labels).exclude(action__in=["note", "recover"])
     for action in actions.order_by("-at", "-id")[: MAX_EVENTS + 1]:
         add(action.dead_letter_id, action.at, "action", describe(action), text=action.reason, by=action.actor)
@@ -301,8 +332,8 @@ def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:
     """Return each letter's message type, with its source and its first subject if those tell the letters apart."""
     labels = {row.letter.pk: row.letter.message_type for row in rows}
     if len({row.letter.source_table for row in rows}) > 1:
-        for letter in (row.letter for row in rows):
-            labels[letter.pk] += f" ({source_label(letter.source_table)})"
+        for row in rows:
+            labels[row.letter.pk] += f" ({source_label(row.letter.source_table)})"
     subjects = [row.subject for row in rows if row.subject]
     if len({subject.subject_key for subject in subjects}) > 1:
         for subject in subjects:
