@@ -63,11 +63,10 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
-    if form.action.get_blocking_status(letter):
-        # Skip the check for changes, so that the service refuses with a better explanation and audits the attempt.
-        is_valid = form.is_valid()
-    else:
-        is_valid = form.is_valid_and_current()
+    # If the status forbids a recovery, skip the check for changes. The service then refuses with a better explanation,
+    # and audits the attempt.
+    blocking_status = form.action.get_blocking_status(letter)
+    is_valid = form.is_valid() if blocking_status else form.is_valid_and_current()
     if not is_valid:
         return render_letter(request, letter, status=form.status_code, rejected_form=form)
 

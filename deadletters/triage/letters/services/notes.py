@@ -34,10 +34,7 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
         ObjectDoesNotExist: There is no such letter or group.
         ValidationError: The text is blank or too long.
     """
-    if group_id:
-        letters = select_group_letters(group_id)
-    else:
-        letters = DeadLetter.objects.filter(pk__in=[dead_letter_id])
+    letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])
     actor = authorize_selection(user, ACTIONS["note"].permission, letters)
     text = clean_note(text)
     # Lock the letter or group, so that the second of two concurrent submissions sees the first as a duplicate.
