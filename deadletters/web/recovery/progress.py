@@ -104,7 +104,8 @@ def _can_estimate_end(status: dict[str, Any]) -> bool:
     wait = status["wait"]
     if not wait:
         return True
-    return wait.kind != WaitKind.RECOVERY_PAUSED and status["progress"].waiting > 0
+    progress: Progress = status["progress"]
+    return wait.kind != WaitKind.RECOVERY_PAUSED and progress.waiting > 0
 
 
 def _get_new_matches_context(run: RecoveryRun) -> dict[str, Any]:
