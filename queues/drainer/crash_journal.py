@@ -151,26 +151,32 @@ def read_entries(directory: Path) -> list[JournalEntry]:
     """Return the claims in a drain's directory."""
     entries = []
     for path in sorted(directory.iterdir()):
-        *complete_lines, states = path.read_bytes().split(b"\n")
-        if not complete_lines:
-            continue
-        claimed = json.loads(complete_lines[1]) if len(complete_lines) > 1 else []
-        entry = JournalEntry(
-            lease=Lease(Queue.named(json.loads(complete_lines[0])), UUID(path.name)),
-            instance_id=_get_instance_id(directory),
-            states={},
-            stream_ids=set(),
-            attempts={},
-            identities=[],
-        )
-        for index, (message_hex, stream_hex, attempts, position, cycle, letter_hex, *_) in enumerate(claimed):
-            message_id = UUID(message_hex)
-            if index < len(states):  # The process may have exited while it was writing the last line.
-                entry.states[message_id] = State(states[index])
-            if stream_hex:
-                entry.stream_ids.add(UUID(stream_hex))
-            entry.attempts[message_id] = attempts
-            letter_id = UUID(letter_hex) if letter_hex else None
-            entry.identities.append(MessageIdentity(message_id, position, cycle, letter_id))
-        entries.append(entry)
+        if entry := _read_entry(path):
+            entries.append(entry)
     return entries
+
+
+def _read_entry(path: Path) -> JournalEntry | None:
+    """Return the claim in a journal file, or None if the process exited before it had written the first line."""
+    *complete_lines, states = path.read_bytes().split(b"\n")
+    if not complete_lines:
+        return None
+    claimed = json.loads(complete_lines[1]) if len(complete_lines) > 1 else []
+    entry = JournalEntry(
+        lease=Lease(Queue.named(json.loads(complete_lines[0])), UUID(path.name)),
+        instance_id=_get_instance_id(path.parent),
+        states={},
+        stream_ids=set(),
+        attempts={},
+        identities=[],
+    )
+    for index, (message_hex, stream_hex, attempts, position, cycle, letter_hex, *_) in enumerate(claimed):
+        message_id = UUID(message_hex)
+        if index < len(states):  # The process may have exited while it was writing the last line.
+            entry.states[message_id] = State(states[index])
+        if stream_hex:
+            entry.stream_ids.add(UUID(stream_hex))
+        entry.attempts[message_id] = attempts
+        letter_id = UUID(letter_hex) if letter_hex else None
+        entry.identities.append(MessageIdentity(message_id, position, cycle, letter_id))
+    return entry
