@@ -18,7 +18,10 @@ from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
 
 _SENT_BY_GATE = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE, Decision.RUN_PAUSED)
-"""The decisions with which a due letter joins the gate of its group. See `recovery.gate`."""
+"""The decisions with which a due letter joins its policy's run. See `recovery.gate`.
+
+`deadletters_depends_on_gate` in `decide.sql` lists the same decisions.
+"""
 _AFFECTED_BY_SCHEDULE = (
     *_SENT_BY_GATE,
     Decision.IN_RUN,
@@ -42,7 +45,8 @@ class LetterDecision(NamedTuple):
         policy_id: The policy that applies, even if it is manual, or None.
         max_recoveries: How often automation may send the letter, or None if only an operator or a deploy sends it.
         sends_left: How many of `max_recoveries` remain.
-        is_out_of_time: The letter has been due for `MAX_WAIT`, or will have been after a delay of `MAX_DELAY`.
+        is_near_max_wait: The letter has been due for `MAX_WAIT`, or will have been after a delay of `MAX_DELAY`.
+            This only explains a decision. `is_out_of_time` in `decide.sql` is the rule that holds the letter.
         deploy_retry: Whether the deploy of another build sends the letter, even if it has no sends left.
     """
 
@@ -58,7 +62,7 @@ class LetterDecision(NamedTuple):
     policy_name: str | None
     max_recoveries: int | None
     sends_left: int | None
-    is_out_of_time: bool = False
+    is_near_max_wait: bool = False
     deploy_retry: DeployRetry = DeployRetry.OFF
 
     @property
@@ -82,7 +86,7 @@ class LetterDecision(NamedTuple):
         return bool(self.sends_left) and self.next_recovery_at is not None
 
     def is_due(self, now: datetime) -> bool:
-        """Return True if the letter's delay has passed, and it has yet to join the run of its group."""
+        """Return True if the letter's delay has passed, and it has yet to join its policy's run."""
         return self.decision in _SENT_BY_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
 
 
@@ -153,7 +157,7 @@ def decide(
             policy_name=row.policy_name,
             max_recoveries=row.max_recoveries,
             sends_left=row.sends_left,
-            is_out_of_time=row.due_since is not None and row.due_since <= now + MAX_DELAY - MAX_WAIT,
+            is_near_max_wait=row.due_since is not None and row.due_since <= now + MAX_DELAY - MAX_WAIT,
             deploy_retry=DeployRetry(row.deploy_retry),
         )
         for row in rows

@@ -1,7 +1,7 @@
 """Replace outdated fingerprints, and find the predecessors of new ones, so that no letter escapes its group's triage.
 
 A fingerprint is outdated if SQL computed it, or if its rules were revised. No policy recovers a letter while it waits
-for either step; see `awaits_group` in `policies.sql`.
+for either step; see `awaits_group` in `restrictions.sql`.
 """
 
 import time

@@ -69,6 +69,9 @@ BEGIN
           LEFT JOIN LATERAL (
                SELECT * FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id LIMIT 1) s ON true
          WHERE w.{{id}} = ANY (p_message_ids)
+           -- With a token, the message or its stream must be leased with that token. Without one, the message must not
+           -- be leased elsewhere, unless p_force. The parentheses say "leased elsewhere": another instance has an unexpired
+           -- lease on the message or its stream. IS NOT TRUE also accepts NULL, which results if there is no lease.
            AND CASE WHEN p_lease_token IS NOT NULL THEN p_lease_token IN (w.lease_token, s.lease_token)
                     ELSE p_force OR (w.lease_expiry > p_now AND w.instance_id IS DISTINCT FROM p_instance_id
                                      OR s.lease_expiry > p_now AND s.instance_id IS DISTINCT FROM p_instance_id)

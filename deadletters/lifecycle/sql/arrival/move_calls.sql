@@ -85,7 +85,7 @@ END $$;
 -- failure is compared with the fingerprint in the item.
 --
 -- p_reopened: array of {dead_letter_id, item_id, import_key, recovered_number}; see deadletters_record_failures.
--- In the queries, b is the occurrence before the recovery and n is the new occurrence.
+-- In the queries, "previous" is the occurrence before the recovery, and "latest" is the new occurrence.
 -- Locks: occurrences, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_failed_recoveries(p_reopened jsonb, p_now timestamptz)
 RETURNS void LANGUAGE plpgsql AS $$
@@ -93,12 +93,13 @@ DECLARE
     v_item_outcomes jsonb;
 BEGIN
     SELECT jsonb_agg(jsonb_build_object('item_id', m.item_id, 'state', CASE
-               WHEN CASE WHEN b.id IS NULL
-                         THEN n.cause NOT IN ('no_handler', 'unreadable')
-                              AND (n.error_fingerprint, n.error_fingerprint_version)
+               WHEN CASE WHEN previous.id IS NULL
+                         THEN latest.cause NOT IN ('no_handler', 'unreadable')
+                              AND (latest.error_fingerprint, latest.error_fingerprint_version)
                                   = (i.fingerprint, i.fingerprint_version)
-                         ELSE deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
-                                                       n.error_fingerprint_version) END
+                         ELSE deadletters_failed_again(
+                              previous, latest.cause, latest.error_text, latest.error_fingerprint,
+                              latest.error_fingerprint_version) END
                THEN 'failed_again' ELSE 'failed_differently' END))
       INTO v_item_outcomes
       FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, item_id uuid)
@@ -106,28 +107,30 @@ BEGIN
      CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = m.item_id LIMIT 1) i
      CROSS JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
-            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) n
+            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) latest
       LEFT JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
-            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count - 1 LIMIT 1) b ON true;
+            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count - 1 LIMIT 1) previous ON true;
 
     UPDATE deadletters_occurrences e
        SET outcome = v.outcome, recovery_ended_at = p_now
-      FROM (SELECT b.id, CASE WHEN deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
-                                                            n.error_fingerprint_version)
-                              THEN 'failed_again' ELSE 'failed_differently' END AS outcome
+      FROM (SELECT previous.id,
+                   CASE WHEN deadletters_failed_again(
+                              previous, latest.cause, latest.error_text, latest.error_fingerprint,
+                              latest.error_fingerprint_version)
+                        THEN 'failed_again' ELSE 'failed_differently' END AS outcome
               FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, import_key uuid, recovered_number integer)
              CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id
                       AND e.number = CASE WHEN m.import_key IS NULL THEN l.occurrence_count - 1 ELSE m.recovered_number END
-                    LIMIT 1) b
+                    LIMIT 1) previous
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
-                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) n
-             WHERE b.recovery_sent_at IS NOT NULL
-               AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered', 'refused', 'withdrawn')) v
+                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) latest
+             WHERE previous.recovery_sent_at IS NOT NULL
+               AND coalesce(previous.outcome, 'timed_out') IN ('timed_out', 'redelivered', 'refused', 'withdrawn')) v
      WHERE e.id = v.id;
     IF v_item_outcomes IS NOT NULL THEN
         PERFORM deadletters_end_recovery_items(v_item_outcomes, p_now);
@@ -148,11 +151,11 @@ END $$;
 CREATE FUNCTION deadletters_record_failures(p_failures jsonb, p_now timestamptz) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
-    v_hooked uuid[];
+    v_letters uuid[];
     v_recoveries jsonb;
 BEGIN
     SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
-      INTO v_hooked, v_recoveries
+      INTO v_letters, v_recoveries
       FROM jsonb_to_recordset(p_failures) AS f(
            dead_letter_id uuid, is_new boolean, item_id uuid, import_key uuid, recovered_number integer);
     PERFORM deadletters_apply_policies(deadletters_find_undecided(p_failures, p_now), p_now);
@@ -162,7 +165,7 @@ BEGIN
         PERFORM deadletters_record_failed_recoveries(v_recoveries, p_now);
     END IF;
     IF EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
-        PERFORM deadletters_enqueue_hooks(v_hooked);
+        PERFORM deadletters_enqueue_hooks(v_letters);
     END IF;
 END $$;
 

@@ -5,8 +5,21 @@
 --     2. Compute its schedule.           5. Replace the decision if recovery is paused.
 --     3. Choose the decision.            6. Explain the decision, or list the changes to save.
 --
--- A *run* sends a set of letters. Policies send the due letters of a group and source through one shared run, called the
--- *gate* here, which sends only one test letter (a *canary*) a minute until the error clears. See recovery/gate.py.
+-- A *run* sends a set of letters. The due letters of one group and source share a *policy's run*. Its *gate* is a circuit
+-- breaker: while closed, it lets only one test letter (a *canary*) a minute through. A letter *joins the gate* when the
+-- scheduler adds it to that run. See recovery/__init__.py.
+--
+-- For example, with a first delay of 5 minutes, an error that never clears, and MAX_WAIT (rules.py) of one day:
+--
+--     Time       Event                               Decision     due_since   next_recovery_at
+--     Mon 12:00  The message fails.                  'scheduled'  NULL        Mon 12:05, the end of the delay
+--     Mon 12:05  The letter is due, joins the gate.  'scheduled'  Mon 12:05   Tue 12:05, the gate deadline
+--     Tue 12:05  The scheduler holds the letter.     'exhausted'  Mon 12:05   NULL
+--
+-- If the run sends the letter in between and it fails again, the letter starts another delay, but keeps its due_since.
+--
+-- The decision 'in_flight' means that a warning of the class 'wait' applies, because the task may still run elsewhere. It
+-- is unrelated to a run's items that are "in flight", which have been sent and have no outcome yet.
 --
 -- Only deadletters_apply_policies takes locks. "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not
 -- choose while statistics are out of date.
@@ -22,10 +35,10 @@ SELECT NULL::uuid AS id,
        NULL::text AS source_table,
        NULL::integer AS recovery_status,
        NULL::integer AS operator_disposition,
-       NULL::uuid AS held_by_group,
-       NULL::text AS stored_hold_reason,
-       NULL::timestamptz AS next_recovery_at,
-       NULL::timestamptz AS due_since,
+       NULL::uuid AS held_by_group,               -- The group whose hold has been copied to the letter.
+       NULL::text AS stored_hold_reason,          -- The column hold_reason.
+       NULL::timestamptz AS next_recovery_at,     -- When the scheduler checks the letter next.
+       NULL::timestamptz AS due_since,            -- When the letter first joined a gate. MAX_WAIT counts from then.
        NULL::integer AS recovery_attempts,
        NULL::timestamptz AS last_recovery_at,
        NULL::timestamptz AS first_dead_lettered_at,
@@ -42,26 +55,26 @@ SELECT NULL::uuid AS id,
        NULL::boolean AS is_simulated,             -- The caller has passed p_policies.
        NULL::boolean AS is_policy_pending,        -- A changed policy has yet to reach every letter.
        -- From deadletters_get_restriction (restrictions.sql).
-       NULL::text AS restriction,
-       NULL::text AS hold_reason,
-       NULL::integer AS own_disposition,
+       NULL::text AS restriction,                 -- What blocks automatic recovery, whatever the policy says.
+       NULL::text AS hold_reason,                 -- Why the system holds the letter, or NULL if it does not.
+       NULL::integer AS own_disposition,          -- An operator's decision about this letter, ignoring a group's hold.
        NULL::uuid AS group_id,
-       NULL::uuid AS holding_group,
+       NULL::uuid AS holding_group,               -- The group whose hold applies, even if it has not been copied yet.
        NULL::boolean AS is_muted,
        -- From deadletters_evaluate_policy (policies.sql).
        NULL::bigint AS policy_id,
-       NULL::boolean AS is_automatic,
-       NULL::boolean AS awaits_handler,
-       NULL::integer AS max_recoveries,
+       NULL::boolean AS is_automatic,             -- A policy applies, and its mode is not manual.
+       NULL::boolean AS awaits_handler,           -- The message had no handler, and is sent once a worker has one.
+       NULL::integer AS max_recoveries,           -- NULL if the letter is *manual*: only an operator or a deploy sends it.
        NULL::integer AS first_delay_seconds,
        NULL::boolean AS retries_after_deploy,
-       NULL::boolean AS awaits_error,
+       NULL::boolean AS awaits_error,             -- The policy is unknown until the error has been parsed.
        -- From deadletters_get_recovery_pause (pauses.sql).
        NULL::boolean AS is_paused,
        NULL::timestamptz AS resumed_at
  WHERE false;
 
--- The run, other than a gate, that will send the letter, or all NULL. See deadletters_get_waiting_run (letter_runs.sql).
+-- The run that will send the letter, unless that is a policy's run; else all NULL. See deadletters_get_waiting_run.
 CREATE VIEW deadletters_step_run AS
 SELECT NULL::uuid AS run_id,
        NULL::timestamptz AS starts_at,
@@ -71,7 +84,7 @@ SELECT NULL::uuid AS run_id,
        NULL::boolean AS is_duplicate              -- The letter waits for a newer identical call.
  WHERE false;
 
--- The latest gate of the letter's group and source, or all NULL. See deadletters_get_gate (letter_runs.sql).
+-- The latest policy's run of the letter's group and source, with its gate, or all NULL. See deadletters_get_gate.
 CREATE VIEW deadletters_step_gate AS
 SELECT NULL::uuid AS run_id,                      -- NULL if the run has ended.
        NULL::boolean AS is_paused,
@@ -86,7 +99,7 @@ SELECT NULL::uuid AS run_id,                      -- NULL if the run has ended.
 CREATE VIEW deadletters_step_schedule AS
 SELECT NULL::timestamptz AS due_at,               -- NULL if the policy would not send the letter.
        NULL::boolean AS is_due,
-       NULL::integer AS sends_left,               -- NULL if only an operator or a deploy sends the letter.
+       NULL::integer AS sends_left,               -- NULL if the letter is manual.
        NULL::boolean AS is_out_of_time,           -- By its next send, the letter will have waited for MAX_WAIT.
        NULL::boolean AS is_unscheduled            -- The letter has no next_recovery_at, so the scheduler will not find it.
  WHERE false;
@@ -119,6 +132,7 @@ BEGIN
         SELECT r.run_id, r.starts_at, r.is_build_retry, r.is_paused, r.has_paused_itself, r.is_duplicate INTO v_run
           FROM deadletters_get_waiting_run(v_letter.id, p_now) r
          WHERE v_letter.is_waiting AND v_letter.has_item;
+        -- A manual letter, which has no max_recoveries, never joins a gate.
         SELECT g.run_id, g.is_paused, g.interrupted_at, g.opened_at, g.next_canary_at, g.has_letter, g.is_duplicate INTO v_gate
           FROM deadletters_get_gate(v_letter.group_id, v_letter.source_table, v_letter.id) g
          WHERE v_letter.is_waiting AND v_letter.max_recoveries IS NOT NULL;
@@ -126,6 +140,7 @@ BEGIN
 
         dead_letter_id := v_letter.id;
         IF v_letter.is_waiting THEN
+            -- Steps 3a to 3d. The first step that returns a decision wins.
             decision := coalesce(
                 deadletters_decide_by_run(v_letter, v_run, p_is_enabled),
                 deadletters_decide_by_restriction(v_letter),
@@ -186,16 +201,16 @@ RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
      CROSS JOIN LATERAL deadletters_get_recovery_pause(l.source_table) pause
 $$;
 
--- Returns the next_recovery_at of a letter that has joined a gate. The gate sends the letter, so the scheduler only has to
--- hold it if it still waits MAX_WAIT after it fell due.
+-- Returns the next_recovery_at of a letter that has joined a gate. The policy's run sends the letter, so the scheduler
+-- only has to hold it if it still waits MAX_WAIT after it fell due.
 CREATE FUNCTION deadletters_get_gate_deadline(p_due_since timestamptz) RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT p_due_since + {{max_wait}}
 $$;
 
 -- Returns true if a letter has joined a gate, and NULL if either of its two times is NULL.
 --
--- next_recovery_at is when the scheduler checks a letter next. That is usually the end of the letter's delay, but in a gate
--- it is exactly the deadline above. No other column of the letter says which of the two meanings applies.
+-- next_recovery_at is when the scheduler checks a letter next. That is usually the end of the letter's delay. Once the
+-- letter has joined a gate, it is exactly the deadline above. No other column of the letter says which meaning applies.
 CREATE FUNCTION deadletters_has_joined_gate(p_next_recovery_at timestamptz, p_due_since timestamptz) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT p_next_recovery_at = deadletters_get_gate_deadline(p_due_since)
@@ -207,19 +222,24 @@ CREATE FUNCTION deadletters_get_schedule(
     p_is_saving boolean
 ) RETURNS deadletters_step_schedule LANGUAGE plpgsql STABLE AS $$
 DECLARE
+    v_is_manual boolean := p_letter.max_recoveries IS NULL;
     -- Each send doubles the delay, but a later success in the group ends this backoff.
     v_doublings integer := CASE WHEN p_gate.opened_at > coalesce(p_letter.last_recovery_at, p_letter.delay_starts_at) THEN 0
                                 ELSE p_letter.recovery_attempts END;
     v_delay_ends_at timestamptz := CASE
-        WHEN p_letter.max_recoveries IS NULL THEN NULL
+        WHEN v_is_manual THEN NULL
+        -- The letter waits for a handler instead of a delay. See recovery/missing_handlers.py.
         WHEN p_letter.awaits_handler AND p_letter.next_recovery_at IS NULL THEN NULL
+        -- The caller does not trust the saved time, or there is none.
         WHEN p_reschedule OR p_letter.next_recovery_at IS NULL
             THEN deadletters_get_due_at(p_letter.id, p_letter.delay_starts_at, p_letter.first_delay_seconds, v_doublings)
+        -- The delay has ended, and the gate deadline has replaced the saved time. due_since stands in for it.
         WHEN deadletters_has_joined_gate(p_letter.next_recovery_at, p_letter.due_since) THEN p_letter.due_since
+        -- The saved time is the end of the delay.
         ELSE p_letter.next_recovery_at END;
     v_first_delay_ends_at timestamptz;
     v_eta timestamptz;
-    -- Recovery may have been paused, or the gate interrupted, since the letter fell due. MAX_WAIT then starts again.
+    -- Recovery may have been paused, or the policy's run interrupted, since the letter fell due. MAX_WAIT then starts again.
     v_deadline timestamptz := greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
     v_schedule deadletters_step_schedule;
 BEGIN
@@ -231,6 +251,7 @@ BEGIN
           FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter.id;
     END IF;
 
+    -- greatest() ignores NULL, so due_at is NULL only if all three times are.
     v_schedule.due_at := greatest(v_delay_ends_at, v_eta, v_first_delay_ends_at);
     v_schedule.is_due := v_schedule.due_at <= p_now;
     v_schedule.sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
@@ -274,27 +295,38 @@ CREATE FUNCTION deadletters_decide_by_restriction(p_letter deadletters_step_lett
 RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN CASE
+        -- An operator has given up or held the letter, or has held its group.
         WHEN p_letter.restriction IN ('given_up', 'held') THEN p_letter.restriction
+        -- The system holds the letter. Each hold reason has its own decision.
         WHEN p_letter.hold_reason IS NOT NULL THEN {{hold_decisions}} ->> p_letter.hold_reason
         WHEN NOT p_letter.can_be_sent THEN 'unsupported'
+        -- A warning makes the letter wait for a result, or for an operator.
         WHEN p_letter.restriction IN ('in_flight', 'has_warnings') THEN p_letter.restriction
-        WHEN p_letter.own_disposition = {{Disposition.RETRY_NOW}} THEN 'in_run' END;  -- The scheduler starts that run.
+        -- An operator has chosen "Retry now". The letter counts as 'in_run' before the scheduler has started its run.
+        WHEN p_letter.own_disposition = {{Disposition.RETRY_NOW}} THEN 'in_run' END;
 END $$;
 
 -- Step 3c: returns the reason why no policy sends the letter, if there is one.
 CREATE FUNCTION deadletters_decide_by_policy(
     p_letter deadletters_step_letter, p_schedule deadletters_step_schedule, p_is_enabled boolean
 ) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    v_is_manual boolean := p_letter.max_recoveries IS NULL;
+    -- A letter with sends left lacks a due time only while it waits for a handler. See deadletters_get_schedule.
+    v_lacks_handler boolean := p_schedule.due_at IS NULL AND p_schedule.sends_left > 0;
 BEGIN
     RETURN CASE
+        -- The policy is not known yet. Such a letter has no max_recoveries either, so this case precedes 'manual'.
         WHEN p_letter.awaits_error THEN 'awaits_group'
-        WHEN p_letter.max_recoveries IS NULL THEN 'manual'
+        WHEN v_is_manual THEN 'manual'
+        -- The letter's task is linked to another task, which no policy recovers.
         WHEN p_letter.restriction = 'linked_task' THEN 'linked_task'
-        WHEN p_schedule.due_at IS NULL AND p_schedule.sends_left > 0
-            THEN CASE WHEN p_is_enabled THEN 'awaits_handler' ELSE 'schedule_disabled' END
+        WHEN v_lacks_handler THEN CASE WHEN p_is_enabled THEN 'awaits_handler' ELSE 'schedule_disabled' END
         -- The letter may yet move to a group that is held.
         WHEN (p_letter.restriction = 'awaits_group' OR p_letter.has_outdated_group) AND NOT p_letter.is_simulated THEN 'awaits_group'
+        -- The letter has used up its sends, or MAX_WAIT.
         WHEN p_schedule.sends_left = 0 OR p_schedule.is_out_of_time THEN 'exhausted'
+        -- A policy applies, but the scheduler will never find the letter.
         WHEN p_schedule.is_unscheduled THEN 'manual' END;
 END $$;
 
@@ -305,14 +337,17 @@ CREATE FUNCTION deadletters_decide_by_turn(
 BEGIN
     RETURN CASE
         WHEN p_gate.is_paused THEN 'run_paused'
+        -- A policy's run belongs to a group, so a letter without a group cannot join one.
         WHEN p_schedule.is_due AND p_letter.group_id IS NULL AND NOT p_letter.is_simulated THEN 'awaits_group'
         WHEN NOT p_is_enabled THEN 'schedule_disabled'
         WHEN p_letter.has_stream AND deadletters_get_earlier_letter(p_letter.id) IS NOT NULL THEN 'stream_blocked'
+        -- The policy's run sends a newer identical call instead.
         WHEN p_schedule.is_due AND p_gate.is_duplicate THEN 'duplicate'
         ELSE 'scheduled' END;
 END $$;
 
--- Returns true if a letter with this decision waits for its group's gate, whether or not it has joined the gate yet.
+-- Returns true if a letter with this decision waits for its policy's run, whether or not it has joined the gate yet.
+-- _SENT_BY_GATE in policies/decisions.py lists the same four decisions.
 CREATE FUNCTION deadletters_depends_on_gate(p_decision text, p_is_due boolean) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT p_decision IN ('stream_blocked', 'duplicate', 'run_paused') OR (p_decision = 'scheduled' AND p_is_due)
 $$;
@@ -324,19 +359,29 @@ CREATE FUNCTION deadletters_get_next_check(
 ) RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_due_at timestamptz := p_schedule.due_at;
+    v_is_held_or_given_up boolean := p_letter.restriction IN ('given_up', 'held') OR p_letter.hold_reason IS NOT NULL;
+    -- An operator has chosen "Retry now", and the scheduler has yet to start the run.
+    v_is_requested boolean := p_decision = 'in_run' AND p_run.run_id IS NULL;
     v_check_at timestamptz := CASE
-        WHEN NOT p_letter.is_waiting OR p_letter.restriction IN ('given_up', 'held') OR p_letter.hold_reason IS NOT NULL THEN NULL
-        -- An operator has chosen "Retry now", and the scheduler has yet to start the run.
-        WHEN p_decision = 'in_run' AND p_run.run_id IS NULL THEN coalesce(p_letter.next_recovery_at, p_now)
+        -- The scheduler checks only open letters.
+        WHEN NOT p_letter.is_waiting OR v_is_held_or_given_up THEN NULL
+        -- The scheduler has to find the letter in order to start its run.
+        WHEN v_is_requested THEN coalesce(p_letter.next_recovery_at, p_now)
+        -- The letter needs another check once it is grouped, even if it has no due time yet. A letter that awaits a
+        -- handler is excluded, because step 2 would take any saved time to mean that this wait is over.
         WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, p_letter.next_recovery_at, p_now)
+        -- No policy has a time for the letter, and no operator has chosen "Retry now".
         WHEN v_due_at IS NULL AND p_letter.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
-        -- A run does not tell the scheduler when it skips a letter, so the scheduler polls.
+        -- The letter is in an operator's or a deploy's run. That run does not report skipping it, so the scheduler polls.
         WHEN p_run.run_id IS NOT NULL
             THEN greatest(CASE WHEN p_schedule.sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
+        -- A warning makes the letter wait, and its policy may send it once the warning has timed out.
         WHEN p_decision = 'in_flight' AND p_schedule.sends_left > 0 AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
+        -- The letter has joined the gate, so the scheduler only has to enforce MAX_WAIT.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
             THEN coalesce(deadletters_get_gate_deadline(p_letter.due_since), v_due_at)
+        -- The letter can join the gate when it is due. With any other decision, it gets no further check.
         WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at END;
 BEGIN
     -- A constraint rejects later times, so one letter with a bad timestamp would otherwise fail every scan.
@@ -372,6 +417,7 @@ CREATE FUNCTION deadletters_explain(
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_kind text := CASE
+        -- A policy sends the letter after the warning has timed out.
         WHEN p_decision = 'in_flight' AND p_is_scheduled THEN 'automatic'
         WHEN p_decision = 'run_paused' AND p_run.has_paused_itself THEN 'needs_person'
         -- The letter needed attention before the deploy, and a retry that cannot start does not change that.

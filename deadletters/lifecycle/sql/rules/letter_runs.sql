@@ -1,6 +1,7 @@
 -- Find the runs that will send a letter. These functions take no locks.
 
--- Returns the started run that will send a letter, apart from a policy's run; else no row. A paused one comes last.
+-- Returns the started run that will send a letter, apart from a policy's run; else no row. If there are several,
+-- runs that are not paused come first, and then the earliest. deadletters_step_run (decide.sql) describes the columns.
 CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (
     run_id uuid, starts_at timestamptz, is_build_retry boolean, is_paused boolean, has_paused_itself boolean, is_duplicate boolean
@@ -15,21 +16,25 @@ BEGIN
             WHERE r.run_id = i.run_id AND r.starts_at IS NOT NULL AND r.finished_at IS NULL AND r.stop_reason = ''
               AND NOT r.has_gate LIMIT 1) r
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter LIMIT 1) l
+     -- Keep the runs that would still send the letter when its turn comes.
      WHERE CASE
+           -- The run is done with the item. An item that was skipped as a duplicate still waits for the newer call.
            WHEN i.state <> 'waiting' AND i.reason <> 'duplicate' THEN false
            WHEN r.kind = 'manual' THEN (
                 SELECT c.rejection IS NULL FROM deadletters_get_rejection(
                        p_letter, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, 'manual', NULL, p_now) c)
+           -- A deploy's run sends the letter only if it has not changed since it was selected.
            WHEN r.kind = 'build_retry' THEN
                 (l.cycle, l.row_version) = (i.cycle, i.row_version)
                 AND deadletters_is_still_wanted(p_letter, r.generation, r.scope, p_now)
+           -- The scheduler has started this run for "Retry now" letters.
            ELSE (l.operator_disposition = {{Disposition.RETRY_NOW}} OR r.state = 'paused')
                 AND (SELECT x.restriction FROM deadletters_get_restriction(p_letter, p_now) x) IS NULL END
      ORDER BY r.state = 'paused', r.starts_at
      LIMIT 1;
 END $$;
 
--- Returns the latest run of the policies for a group and source, or no row. See recovery/gate.py.
+-- Returns the latest policy's run for a group and source, with the state of its gate, or no row. See recovery/gate.py.
 --
 -- run_id: NULL if the run has ended. Its times still count, so that the next run does not send a canary early.
 -- has_letter: p_letter waits in the run. is_duplicate: it waits for a newer identical call.

@@ -21,19 +21,26 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
        AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
 $$;
 
--- A hold rejects a manual recovery unless p_include_held. A decision that the user has not seen always rejects
--- it: a change to the letter, and a hold of its group since p_confirmed_at.
+-- Returns the rejection of a recovery that an operator has requested:
 --
--- p_confirmed_at: NULL for the recovery of a single letter, which alone can override a warning of the class 'wait'.
+-- 'held': the letter or its group is held, and p_include_held is false. A hold of the group since p_confirmed_at rejects
+--     the recovery even with p_include_held, because the operator has not seen that hold.
+-- 'changed': the letter has changed since the operator selected it.
+-- 'in_flight': a warning of the class 'wait' says that the task may still run elsewhere. This rejects only the letters
+--     of a run. An operator who recovers a single letter may override the warning.
+--
+-- p_confirmed_at: when the operator confirmed the run, or NULL for the recovery of a single letter.
 CREATE FUNCTION deadletters_get_manual_rejection(
     p_letter uuid, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
     p_may_have_warnings boolean, p_confirmed_at timestamptz, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
-           -- The conditions on the group save the call for most letters.
+           -- The outer query finds the group only if it has a hold that the operator has not accepted, which is rare.
+           -- Only then does the inner query check whether that hold covers this letter.
            WHEN (SELECT (SELECT r.holding_group IS NOT NULL
-                                -- A letter that has its own hold has no holding_group.
+                                -- A letter that has its own hold has no holding_group, so check the sources that the
+                                -- group's hold covers. NULL held_sources means all sources.
                                 OR r.own_disposition = {{Disposition.HOLD_INDEFINITELY}} AND (
                                    SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
                                     WHERE l.dead_letter_id = p_letter) IS NOT FALSE
@@ -42,13 +49,15 @@ CREATE FUNCTION deadletters_get_manual_rejection(
                   WHERE g.group_id = p_group AND g.held_at IS NOT NULL
                     AND (g.held_at > p_confirmed_at OR NOT p_include_held)) THEN 'held'
            WHEN p_has_changed THEN 'changed'
+           -- The restriction is 'in_flight', 'has_warnings' or NULL. nullif drops 'has_warnings', which only requires
+           -- an operator's acknowledgement, and does not reject the recovery here.
            WHEN p_may_have_warnings AND p_confirmed_at IS NOT NULL
                THEN nullif(deadletters_get_warning_restriction(p_letter, p_now), 'has_warnings')
            END
 $$;
 
--- Checks a letter's status, and then what a person has confirmed or what deadletters_decide says. Returns no row if the
--- letter does not exist.
+-- Returns the rejection of any recovery, or no row if the letter does not exist. The letter's status is checked first.
+-- A manual recovery then follows deadletters_get_manual_rejection, and any other follows deadletters_decide.
 --
 -- p_run: the run that wants to send the letter, or NULL.
 CREATE FUNCTION deadletters_get_rejection(
@@ -58,7 +67,8 @@ CREATE FUNCTION deadletters_get_rejection(
     WITH letter AS (
         SELECT l.recovery_status AS status,
                l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
-               OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held, deadletters_may_have_warnings(l) AS may_have_warnings,
+               OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held,
+               deadletters_may_have_warnings(l) AS may_have_warnings,
                l.cycle <> coalesce(p_cycle, l.cycle) OR l.row_version <> coalesce(p_row_version, l.row_version) AS has_changed,
                (SELECT f.group_id FROM deadletters_group_fingerprints f
                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) AS group_id
@@ -72,7 +82,8 @@ CREATE FUNCTION deadletters_get_rejection(
            WHEN p_kind = 'manual' THEN (SELECT * FROM deadletters_get_manual_rejection(
                 p_letter, group_id, is_held, has_changed, coalesce(p_include_held, false),
                 may_have_warnings, p_confirmed_at, p_now))
-           -- A run closes the items that it has skipped as duplicates, so it must not get another run's answer.
+           -- The subquery has no row, and so rejects nothing, if the letter may be sent and p_run is the run to send it.
+           -- A run closes the items that it has skipped as duplicates, so another run's 'duplicate' becomes 'in_run'.
            ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
                    FROM deadletters_decide(ARRAY[p_letter], p_now) d
                   WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run))

@@ -12,43 +12,60 @@ $$;
 -- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
 -- it has been copied to the letter. No row if the letter does not exist.
 --
--- restriction: the first Decision or HoldReason that applies, or NULL. "Retry now" overrides all but holds and
---     warnings. 'exhausted' comes last, because it is the only one that a build retry overrides.
+-- restriction: the first of these that applies, or NULL. "Retry now" overrides only 5 and 6.
+--     1. 'given_up': an operator has given up the letter.
+--     2. 'held': an operator has held the letter or its group.
+--     3. A HoldReason other than 'exhausted': the system holds the letter.
+--     4. 'in_flight' or 'has_warnings': the letter has a warning. See deadletters_get_warning_restriction.
+--     5. 'linked_task': the letter's task is linked to another task, which no policy recovers.
+--     6. 'awaits_group': the letter's fingerprint is new, and may yet inherit the hold of a group.
+--     7. 'exhausted': the system holds the letter because automatic recovery has ended. This comes last, because it
+--        is the only restriction that a build retry overrides, and so must not hide another.
 -- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
+--
+-- The joins compute one value each, which the CASE then ranks:
+--     own.disposition: the result own_disposition.
+--     group_hold.group_id: the result holding_group.
+--     system_hold.reason: the result hold_reason.
+--     by_warning.restriction: restriction 4, or NULL.
 CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (restriction text, hold_reason text, own_disposition integer, group_id uuid, holding_group uuid, is_muted boolean)
 LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
-           WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} OR holder.group_id IS NOT NULL THEN 'held'
-           WHEN hold.reason <> 'exhausted' THEN hold.reason
-           WHEN warned.restriction IS NOT NULL THEN warned.restriction
-           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
+           WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} OR group_hold.group_id IS NOT NULL THEN 'held'
+           WHEN system_hold.reason <> 'exhausted' THEN system_hold.reason
+           -- From here on, system_hold.reason is either 'exhausted' or NULL.
+           WHEN by_warning.restriction IS NOT NULL THEN by_warning.restriction
+           -- "Retry now" skips 5 and 6, which leaves 'exhausted' or no restriction.
+           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN system_hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
-           -- A new fingerprint may yet inherit a hold. See triage/groups/refingerprint.py.
+           -- Versions 1 and 2 are SQL_VERSION and CAUSE_VERSION (contents/errors/fingerprints.py). A fingerprint of a later
+           -- version can inherit a hold from the fingerprints that it replaces. Its site is NULL until
+           -- triage/groups/refingerprint.py has looked for those. If no group is held, there is no hold to wait for.
            WHEN l.error_fingerprint_version > 2
                 AND EXISTS (SELECT FROM deadletters_failure_groups h WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
                 AND (SELECT f.site FROM deadletters_group_fingerprints f
                       WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL
                THEN 'awaits_group'
-           ELSE hold.reason
+           ELSE system_hold.reason  -- 'exhausted', or no restriction.
            END,
-           hold.reason, own.disposition, g.group_id, holder.group_id,
+           system_hold.reason, own.disposition, g.group_id, group_hold.group_id,
            deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[l.source_table], p_now)
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
            SELECT CASE WHEN l.recovery_status <> {{RecoveryStatus.HELD}} THEN NULL
                        WHEN l.hold_reason = ANY ({{hold_reasons}}) THEN l.hold_reason
-                       WHEN l.operator_disposition <> {{Disposition.HOLD_INDEFINITELY}} THEN 'inspect' END AS reason) hold
+                       WHEN l.operator_disposition <> {{Disposition.HOLD_INDEFINITELY}} THEN 'inspect' END AS reason) system_hold
      CROSS JOIN LATERAL (
            SELECT CASE WHEN deadletters_may_have_warnings(l)
                        THEN deadletters_get_warning_restriction(
                             l.dead_letter_id, p_now,
                             l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
-                  END AS restriction) warned
+                  END AS restriction) by_warning
       LEFT JOIN LATERAL (
            -- The hold of a user with limited permissions covers only the letters of their sources.
            SELECT g.group_id, g.muted_until, g.muted_sources,
@@ -62,6 +79,7 @@ LANGUAGE sql STABLE AS $$
                        THEN {{Disposition.NONE}} ELSE l.operator_disposition END AS disposition) own
      CROSS JOIN LATERAL (
            SELECT CASE
+                  -- An operator's decision about the letter itself takes precedence.
                   WHEN own.disposition <> {{Disposition.NONE}} THEN NULL
                   -- A copied hold stays with the letter if it fails with another error.
                   WHEN l.held_by_group IS NOT NULL AND (
@@ -71,7 +89,7 @@ LANGUAGE sql STABLE AS $$
                   -- also sets decided_at, but copies the hold, so that the case above applies.
                   WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
                   WHEN g.held_at IS NOT NULL THEN g.group_id
-                  END AS group_id) holder
+                  END AS group_id) group_hold
      WHERE l.dead_letter_id = p_letter
      LIMIT 1
 $$;
@@ -107,10 +125,15 @@ BEGIN
                < (l.position, l.first_dead_lettered_at, l.dead_letter_id));
 END $$;
 
--- Returns whether a policy's recovery, or a retry on p_build, is still wanted. It ignores order, and the first
--- delay unless a policy has just changed.
+-- Returns whether a policy's recovery, or a retry on p_build, is still wanted. The order of a stream is not checked.
+-- Both need a letter with no restriction other than 'exhausted'. In addition:
 --
--- p_build: NULL for a policy's recovery, which has been counted already.
+-- - A policy's recovery must be within max_recoveries, and the policy's run must not be paused. While a changed policy
+--   has yet to reach every letter, the first delay must also have passed.
+-- - For a retry on p_build, the policy must retry after a deploy, the letter must not be too old, and p_build must not
+--   have been replaced.
+--
+-- p_build: NULL for a policy's recovery, which recovery_attempts already includes.
 -- p_scope: for a retry on p_build, the scope of its run. A letter can reach the scope's age limit while the run waits.
 CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_scope jsonb, p_now timestamptz) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$

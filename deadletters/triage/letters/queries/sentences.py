@@ -155,7 +155,7 @@ def _describe_policy(wait: LetterDecision) -> str:
             "The policy “%(policy)s” will send the task again, up to its limit of %(limit)s recoveries.",
             limit,
         )
-    elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_out_of_time):
+    elif wait.decision is not Decision.EXHAUSTED or (wait.sends_left and not wait.is_near_max_wait):
         return ""  # A letter with sends and time left was held under an earlier policy.
     elif wait.sends_left:
         sentence = gettext(
