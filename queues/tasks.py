@@ -45,7 +45,7 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
 
     Args:
         source: The table of the inbox, the outbox or the perspectives.
-        is_from_poll: `polling.wake` sent this task, and holds back its next request until this one is acknowledged.
+        is_from_poll: `polling.wake` sent this task. It limits further requests until it learns that this one arrived.
     """
     if is_from_poll:
         get_threads().call_on_drain_loop(partial(polling.acknowledge, source))
@@ -74,12 +74,13 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
 def tick(task: Task, is_from_worker: bool = False) -> None:
     """Wake the sources that have due messages, and run the periodic work that is due.
 
-    Beat sends this task. If beat stops, workers send it, so that messages are retried and an alert can report that.
+    Beat sends this task. If beat stops, workers send it instead, so that messages are still retried and an alert can
+    report the stopped beat.
     """
     if is_from_worker:
         with connect_for_short_queries():
             ticks.record_stand_in()
-    elif task.request.called_directly or merging.since_recorded_tick.seconds >= ticks.TICK_PRECISION.total_seconds():
+    elif task.request.called_directly or merging.should_record_tick():
         with connect_for_short_queries():
             ticks.record_tick()
         merging.since_recorded_tick.restart()

@@ -2,11 +2,15 @@
 
 An attempt counts towards `max_attempts` only if the message was at fault. That is unknown when a process crashes while
 it runs several messages. Each of them then becomes a *suspect*: its attempt is provisional, and its next attempt runs
-in *isolation*, as the only handler in its process. A second crash confirms the provisional attempt, and any other
-result refunds it.
+in *isolation*, as the only handler in its process. A second crash, in isolation, confirms the provisional attempt. Any
+other result refunds it.
 
-`account` has all the rules that a drainer applies, and `tests/unit/queues/core/test_attempts.py` lists them as a table.
-If a drainer is lost together with its crash journal, `queues_count_expired` in `sql/claim.sql` counts its attempts.
+`account` counts a delivery that has ended, and `tests/unit/queues/core/test_attempts.py` lists its rules as a table.
+Three things are decided elsewhere:
+
+- `drainer.dispatch.prepare` rejects a message that must not run at all, such as one without a handler.
+- `drainer.delivery` dead-letters a message that has attempts left if repeating it would be unsafe.
+- If a drainer is lost together with its crash journal, `queues_count_expired` in `sql/claim.sql` counts its attempts.
 """
 
 from enum import Enum, auto
@@ -71,14 +75,17 @@ class Event(Enum):
     """The process crashed while it was running only this message."""
     CRASH_FOUND = auto()
     """The claim has found an earlier attempt that ended with its process. The counters already include it."""
-    SKIPPED = auto()
+    NOT_CALLED = auto()
     """The drainer has examined the message, and has decided not to call its handler."""
     NOT_STARTED = auto()
     """The drainer stopped before it examined the message."""
 
 
 class Step(Enum):
-    """The next step for a message, after its delivery has ended."""
+    """The next step for a message, after its delivery has ended.
+
+    RETRY and RUN_IN_ISOLATION both leave the message in its queue. The next claim tells them apart by the counters.
+    """
 
     DELETE = auto()
     RETRY = auto()
@@ -112,7 +119,7 @@ def account(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_r
         return _account_interruption(before, limits, may_repeat=may_repeat)
     if event in (Event.CRASHED_AMONG_OTHERS, Event.CRASHED_ALONE, Event.CRASH_FOUND):
         return _account_crash(before, event, limits, may_repeat=may_repeat)
-    if event is Event.SKIPPED:
+    if event is Event.NOT_CALLED:
         return _retry(_clear_suspicion(before))
     return _account_error(before, event, limits)
 

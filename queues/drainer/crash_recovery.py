@@ -139,7 +139,7 @@ def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
     """Decide the outcome of a started message from its own state and those of the whole process."""
     if state is State.STARTING:
-        return delivery.not_called()
+        return delivery.not_started()
     if state is State.SUCCEEDED:
         return delivery.succeeded()
     if state is State.TIMED_OUT:

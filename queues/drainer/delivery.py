@@ -150,7 +150,7 @@ class Delivery:
 
     def rejected(self, kind: OutcomeKind, cause: Cause) -> "Result":
         """Return a result that dead-letters the message without calling its handler."""
-        return Result(self, kind, self.account(Event.SKIPPED).counters, cause=cause)
+        return Result(self, kind, self.account(Event.NOT_CALLED).counters, cause=cause)
 
     def failed(self, error: BaseException, classifiers: Sequence[Classifier] = DEFAULT_CLASSIFIERS) -> "Result":
         """Return the result of an attempt that raised `error`: a retry, a delay or a dead letter.
@@ -197,10 +197,10 @@ class Delivery:
 
     def released(self, delay: timedelta = timedelta(0)) -> "Result":
         """Return a result that retries the message after `delay` without using one of its attempts."""
-        event = Event.SKIPPED if self.started_at is None else Event.EXCUSED
+        event = Event.NOT_CALLED if self.started_at is None else Event.EXCUSED
         return Result(self, OutcomeKind.RELEASED, self.account(event).counters, self.duration_ms, delay=delay)
 
-    def not_called(self) -> "Result":
+    def not_started(self) -> "Result":
         """Return a result that undoes the recorded start of a handler that was never called."""
         return Result(self, OutcomeKind.RELEASED, self.account(Event.NOT_STARTED).counters, delay=timedelta(0))
 

@@ -76,7 +76,7 @@ class JobRunner:
             if delivery.started_at:
                 results.append(delivery.interrupted())
             else:
-                results.append(delivery.not_called())
+                results.append(delivery.not_started())
         self.job.unsaved += results
 
     def next_delivery(self, *, first_attempt_only: bool = False) -> Delivery | None:
@@ -243,12 +243,12 @@ class JobRunner:
         self.journal.set_state(delivery.index, State.RUNNING)
         # The state is set before `is_abandoned` is read. So when the watchdog ends the process, either the journal
         # shows that the message is running, or the handler is not called.
-        call = delivery.not_called() if self.job.claim.is_abandoned else dispatch.prepare(delivery)
+        call_or_result = delivery.not_started() if self.job.claim.is_abandoned else dispatch.prepare(delivery)
         body, delivery.body = delivery.body, None  # The claim may stay in memory much longer than this message runs.
-        if isinstance(call, Result):  # The outcome is already certain.
+        if isinstance(call_or_result, Result):  # The handler must not be called.
             delivery.check_for_secrets(body)
             self.journal.set_state(delivery.index, State.UNRECORDED)
-            return call
+            return call_or_result
 
         headers, delivery.headers = delivery.headers, None
         if self.job.claim.lane.is_atomic and not self.session.is_nested:
@@ -263,7 +263,7 @@ class JobRunner:
         counts.watch_logging()
         delivery.thread_id, delivery.scopes = threading.get_ident(), sentry.fork_scopes()
         try:
-            returned = context.run(sentry.isolate(call, delivery.scopes))
+            returned = context.run(sentry.isolate(call_or_result, delivery.scopes))
         except Exception as error:
             delivery.check_for_secrets(body)
             if isinstance(error, TimeoutError) and time.monotonic() >= delivery.deadline:

@@ -325,7 +325,8 @@ class ThreadedDrain(Drain):
 
         The process must become idle when the drain's time is up, before a job runs alone, and when a handler is
         overdue. It has to wait for its slowest busy lane anyway, so meanwhile it keeps claiming for quicker lanes.
-        The slowest lane gets no new messages, and so the lanes end one after another.
+        For example, while a 60-second report is running, a lane of 1-second emails still gets messages, but the
+        report's lane does not. The lanes therefore end one after another.
 
         Above the memory limit, any handler could be the one that leaks, so only alerts are still sent.
         """

@@ -66,9 +66,9 @@ def write(results: Sequence[Result]) -> None:
             retries.append(_build_retry(result))
     lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
     write_log(results)
-    confirmed = [attempt for attempt in recoveries if attempt.outcome is not OutcomeKind.UNCONFIRMED]
-    if store and confirmed:
-        store.settle(confirmed)
+    other_attempts = [attempt for attempt in recoveries if attempt.outcome is not OutcomeKind.UNCONFIRMED]
+    if store and other_attempts:
+        store.settle(other_attempts)
 
 
 def _describe_recovery(result: Result) -> RecoveryAttempt:

@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass, replace
 
+from queues.upkeep.ticks import TICK_PRECISION
 from queues.workers import schedule, wakeups
 
 MAX_EMPTY_DRAINS = 10
@@ -57,6 +58,11 @@ def should_merge_drain(source: str) -> bool:
 def drain_later(source: str) -> None:
     """Request a drain after MERGE_SECONDS, in case the merged wake-up was sent for a new message."""
     wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], delay_seconds=MERGE_SECONDS))
+
+
+def should_record_tick() -> bool:
+    """Return True unless this process has recorded a tick from beat within TICK_PRECISION."""
+    return since_recorded_tick.seconds >= TICK_PRECISION.total_seconds()
 
 
 def should_merge_poll() -> bool:

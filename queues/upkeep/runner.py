@@ -17,7 +17,7 @@ from enum import Enum, auto
 from functools import partial
 
 from django.db import Error, connection, connections
-from django.db.models import Case, F, QuerySet, Value, When
+from django.db.models import Case, QuerySet, Value, When
 from django.db.models.functions import Greatest, Now
 
 from queues.conf import conf
@@ -69,7 +69,7 @@ Runs = dict[str, Future[RunResult]]
 """The future result of each run, by the name of the work."""
 
 
-def run_due(
+def start_due_work(
     celery_queues: Collection[str] | None = None,
     *,
     beside_handlers: bool = False,
@@ -96,11 +96,12 @@ def start_runs(states: Sequence[WorkState], *, ignore_connection_limit: bool = F
         _run_each(waiting, runs)
         return runs
     run_waiting = _run_each if ignore_connection_limit else _run_within_connection_limit
-    has_thread = False
+    needs_new_thread = True
     for run in runs.values():
-        if not has_thread:
+        if needs_new_thread:
             start_thread(partial(run_waiting, waiting, runs))
-        has_thread = bool(wait([run], timeout=patience).done)
+        # A thread takes the next work when it has finished. If this run is slow, the rest needs another thread.
+        needs_new_thread = not wait([run], timeout=patience).done
     return runs
 
 
@@ -202,11 +203,13 @@ def _run(state: WorkState, lease: timedelta) -> RunResult:
     """Take the lease, run the work and record the result."""
     work, started_at = state.work, state.now
     rows = DueWork.objects.filter(name=work.name)
+    # Compare-and-swap: an update of `unchanged` matches no row if another process has started the work since the poll.
     unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
     next_at = None if work.entry else started_at + timedelta(seconds=work.seconds)
-    success = {"lease_expiry": None, "interruptions": 0, "error": "", "succeeded_at": Now()}
+    ended = {"lease_expiry": None, "interruptions": 0}
+    succeeded = {"error": "", "succeeded_at": Now()}
     if work.only_if_needed and not state.is_needed:
-        if unchanged.update(started_at=started_at, due_at=next_at, **success):
+        if unchanged.update(started_at=started_at, due_at=next_at, **ended, **succeeded):
             return RunResult(Outcome.SUCCEEDED)
         return RunResult(Outcome.ALREADY_STARTED)
     # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
@@ -229,11 +232,13 @@ def _run(state: WorkState, lease: timedelta) -> RunResult:
     finally:
         has_ended.set()
 
+    # If another run was requested during this one, `due_at` has changed, and that request is kept.
     requested_or_next = Case(When(due_at__gt=started_at, then="due_at"), default=Value(next_at))
-    columns: dict[str, object] = {**success}
+    due_at = Now() if has_more else requested_or_next
     if result.outcome is Outcome.FAILED:
-        columns = {**success, "error": result.error, "succeeded_at": F("succeeded_at")}
-    leased.update(due_at=Now() if has_more else requested_or_next, **columns)
+        leased.update(due_at=due_at, error=result.error, **ended)
+    else:
+        leased.update(due_at=due_at, **ended, **succeeded)
     if has_more:
         wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=work.role or schedule.get_tick().role))
     return result

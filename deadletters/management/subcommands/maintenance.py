@@ -85,7 +85,7 @@ def handle_run_scheduled(context: Context) -> int:
     for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
         log.authorize(context.user, permission)
     runner.wait_for_takeover()
-    runs = runner.run_due(everything=True, patience=runner.get_patience())
+    runs = runner.start_due_work(everything=True, patience=runner.get_patience())
     wait(runs.values(), timeout=MAX_RUN_SECONDS)
     exit_code = SUCCESS
     for name, run in runs.items():

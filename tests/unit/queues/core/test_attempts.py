@@ -57,7 +57,7 @@ RULES = [
     # Any other result refunds the provisional attempt, and ends the isolation.
     (suspect(1, 0, 0), Event.FAILED, AttemptCounters(2, 0, 1), Step.RETRY),
     (suspect(1, 0, 0), Event.EXCUSED, AttemptCounters(2, 0, 2), Step.RETRY),
-    (suspect(1, 0, 0), Event.SKIPPED, AttemptCounters(1, 0, 1), Step.RETRY),
+    (suspect(1, 0, 0), Event.NOT_CALLED, AttemptCounters(1, 0, 1), Step.RETRY),
     (crashed(1, 0, 0), Event.DELAYED, AttemptCounters(2, 1, 0), Step.DELAY),
     # A message that has not started stays as it is.
     (NEW, Event.NOT_STARTED, NEW, Step.RETRY),
