@@ -187,11 +187,12 @@ class RecoveryRun(models.Model):
         patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
             text to keep numbers exact.
         confirmed_at: When a user started the run. `starts_at` can be later.
-        has_gate: The run is a policy's, and waits for the error to clear. See `recovery.gate`.
-        waiting_since: When the gate closed, or None while it is open.
+        has_gate: True for a policy's run, through which policies send the letters of one group and source. Its gate
+            keeps the letters waiting until their error has cleared. See `recovery.gate`.
+        waiting_since: When the gate closed. None while it is open, or if there is no gate. See `is_gate_closed`.
         next_canary_at: When the closed gate can send its next canary. `canary_count` counts all that it has sent.
         opened_at: When a success last opened the gate. The window and the stop rule count only later items.
-        interrupted_at: When the run was last paused, or its schedule disabled. Its letters' day starts again then.
+        interrupted_at: When the run was last paused, or its schedule disabled. Its letters' `MAX_WAIT` restarts then.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that its user may recover. The snapshot narrows them to those of its letters.
@@ -331,8 +332,13 @@ class RecoveryRun(models.Model):
         return self.state in (RunState.STOPPED, RunState.FINISHED)
 
     @property
+    def is_gate_closed(self) -> bool:
+        """True if this is a policy's run that may send only canaries, until one succeeds."""
+        return self.waiting_since is not None
+
+    @property
     def is_waiting_for_canary(self) -> bool:
-        return self.waiting_since is not None and not self.stop_reason and not self.has_ended
+        return self.is_gate_closed and not self.stop_reason and not self.has_ended
 
     @property
     def has_opened(self) -> bool:
@@ -341,7 +347,7 @@ class RecoveryRun(models.Model):
 
     @property
     def is_by_policy(self) -> bool:
-        """True for the run through which policies send the letters of one group and source."""
+        """The name of `has_gate` in the API and in exports. Other code uses `has_gate`."""
         return self.has_gate
 
     @property
@@ -352,7 +358,7 @@ class RecoveryRun(models.Model):
     @property
     def is_automatic(self) -> bool:
         """True if no person has asked for the run, so that it follows the recovery schedule."""
-        return self.is_by_policy or self.is_build_retry
+        return self.has_gate or self.is_build_retry
 
     @property
     def offers_policy(self) -> bool:
@@ -362,11 +368,11 @@ class RecoveryRun(models.Model):
     @cached_property
     def last_canary(self) -> "RecoveryItem | None":
         """The item that the gate has sent last since it closed."""
-        return self.get_canaries().order_by("-sent_at").first() if self.waiting_since else None
+        return self.get_canaries().order_by("-sent_at").first() if self.is_gate_closed else None
 
     def get_canaries(self) -> "models.QuerySet[RecoveryItem]":
         """Return the items that a closed gate has sent since it closed."""
-        return self.items.filter(sends_left__isnull=False, sent_at__gte=self.waiting_since)
+        return self.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=self.waiting_since)
 
     @property
     def stop_message(self) -> str:
@@ -399,6 +405,8 @@ TRIED_POSITION = 2**40
 """Added to the position of an item that has failed and waits again."""
 RANDOM_ORDER = MD5(Cast("item_id", models.TextField()))
 """Shuffles the items of a run, in a way that can be indexed."""
+NOT_RETURNED_TO_SCHEDULER = Q(sends_left__isnull=False)
+"""Matches the items of a policy's run, except those that it has skipped and then returned to the scheduler."""
 
 
 class RecoveryItem(models.Model):
@@ -412,7 +420,7 @@ class RecoveryItem(models.Model):
         call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
         is_canary: The letter is one of those that a run without a gate tries first.
         sends_left: What remained of the policy's limit when the letter last fell due. Canaries with more go first.
-            None if the run has no gate, or has released the letter to the scheduler; see `recovery.gate`.
+            None if the run has no gate, or has returned the letter to the scheduler. See `NOT_RETURNED_TO_SCHEDULER`.
         reason: An `ItemReason`, or the `Decision` that rejected the letter. `reason_params` has the label's parameters.
         delayed_until: When the message is due, if it has an ETA, its handler raised `Delay`, or it is retrying.
         is_retrying: An attempt has failed since the item was sent, and was not the last.

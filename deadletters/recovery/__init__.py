@@ -6,7 +6,8 @@ To follow an automatic recovery from beat's task (`deadletters/tasks.py`, then `
 2. `dispatcher` advances each run, one transaction at a time.
 3. `gate` decides whether a policy's run sends a single letter or many.
 4. `window` decides how many letters a run may have in flight, within the limits of its `plan`.
-5. `store` chooses the next letters, and calls the SQL function that queues their messages.
+5. `store` chooses the next letters, and calls the SQL function that queues their messages. It leaves out the
+   calls that `running_calls` reports as possibly still running.
 6. `timeouts` ends the recoveries that get no outcome.
 
 An operator's run starts in `services` instead, and `snapshot` selects its letters. `builds` and `missing_handlers`
@@ -16,13 +17,14 @@ Terms:
 
 - A *run* (`RecoveryRun`) recovers a set of letters. An *item* (`RecoveryItem`) is one letter in one run.
 - A *policy's run* sends the letters of one group and source that the recovery policies cover. It gains letters as they
-  become due, whereas every other run has a fixed set. Both `has_gate` and `is_by_policy` identify it.
+  become due, whereas every other run has a fixed set. `RecoveryRun.has_gate` identifies it.
 - A *build retry* is a run that retries the letters of one group after a deploy or a rollback.
 - An item is *in flight* from when it is sent until it has an *outcome*, such as recovered or failed again. It is
   *unconfirmed* (`ItemState.REDELIVERED`) if its message was delivered to a consumer that does not report results.
 - A *canary* is a letter that is sent as a trial, before the others. A run is in its *canary phase*
   (`Plan.is_in_canary`) until it has passed that trial.
-- The *gate* is the circuit breaker of a policy's run. A closed gate sends one canary a minute. A success opens it.
+- The *gate* of a policy's run keeps its letters waiting until their error has cleared. While the gate is closed, the
+  run sends only one canary a minute. A success opens the gate.
 - The *window* is the number of items that a run may have in flight. It grows with each success.
 - The *stop rule* is the plan's limit on failures (`stop_failures` and `stop_share`). It stops a run, or closes a gate.
 - A *call* is a task with its arguments. Letters that would make identical calls have the same `call_id`.

@@ -28,7 +28,7 @@ from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.lifecycle.transitions import cancel_recoveries
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
-from deadletters.recovery import duplicates, gate, patching, store, waits
+from deadletters.recovery import duplicates, gate, patching, running_calls, store, waits
 from deadletters.recovery.duplicates import CloseResult
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import runs
@@ -74,7 +74,7 @@ def dispatch_runs(seconds: float) -> bool:
 def _may_have_work(idle: list[RecoveryRun]) -> Q:
     """Match the runs that are worth a step, given the runs that have already turned out to be `idle`."""
     is_not_idle = ~Q(pk__in=[run.pk for run in idle])
-    idle_gates = [run for run in idle if run.waiting_since is not None]
+    idle_gates = [run for run in idle if run.is_gate_closed]
     if len(idle_gates) < MAX_IDLE_GATES:
         return is_not_idle
     has_no_closed_gate = Q(waiting_since=None)
@@ -148,7 +148,7 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     # Other runs still act on their outcomes, and send the letters of sources that are not paused.
     if run.has_gate and get_paused_sources().covers(run.sources):
         return False
-    if run.waiting_since:  # The gate is closed.
+    if run.is_gate_closed:
         cache.pop(run.pk, None)
         return gate.step(run, plan)
     return _step_running(run, plan, cache)
@@ -160,7 +160,7 @@ def continue_stopping(run: RecoveryRun) -> None:
     store.withdraw_blocked_items(run.pk)
     has_more |= store.skip_waiting_items(run.pk) == store.SKIP_BATCH_SIZE
     if run.has_gate:
-        has_more |= gate.release_or_hold_letters(run) == store.SKIP_BATCH_SIZE
+        has_more |= gate.return_or_hold_letters(run) == store.SKIP_BATCH_SIZE
     if not has_more:
         store.end_run(run.pk, RunState.STOPPED)
 
@@ -204,7 +204,7 @@ def _may_automate(run: RecoveryRun) -> bool:
 
 def _withdraw_awaiting_eta(run: RecoveryRun) -> bool:
     """Withdraw a batch of the recoveries of a stopping run that wait for their ETA. Return True if more remain."""
-    items = store.get_scheduled_items(run).filter(delayed_until__gt=Now())
+    items = store.get_items_with_eta(run).filter(delayed_until__gt=Now())
     letters = runs.select_recovering(run).filter(current_item_id__in=items.values("pk"))
     if cancellation := cancel_recoveries(letters.exclude(last_event=Event.CANCEL)):
         after = cancellation.as_json()
@@ -241,7 +241,7 @@ def _step_without_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
         return True
     if not counts.waiting:
         return _finish_run(run, counts)
-    if counts.ends_canary(run, plan):
+    if counts.can_judge_canaries(run, plan):
         if not _finish_observation(run, plan):
             return False
         end_canary(run)
@@ -253,7 +253,7 @@ def _step_open_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     if gate.should_close(run, plan, counts):
         gate.close(run, counts)
         return True
-    if gate.release_skipped(run):
+    if gate.return_skipped_to_scheduler(run):
         return True
     return counts.waiting > 0 and _send(run, plan, counts)
 
@@ -277,7 +277,7 @@ def end_canary(run: RecoveryRun) -> None:
     # Count after that check. If a canary has just failed again, the check no longer sees it as unconfirmed, so the
     # counts must include its failure.
     counts = ItemCounts.load(run, plan)
-    if not counts.ends_canary(run, plan) or counts.get_stop_reason(run, plan):
+    if not counts.can_judge_canaries(run, plan) or counts.get_stop_reason(run, plan):
         return
     if not may_hide_failure:
         store.update_run(run.pk, has_passed_canary=True)
@@ -307,8 +307,8 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
         return False
     # An identical call whose outcome is unknown may still be running. Most runs skip the items that would repeat it.
     # In a policy's run, those items wait instead.
-    if not run.is_by_policy and plan.duplicates != Duplicates.CONCURRENT:
-        skipped = store.skip_unconfirmed_calls(run)
+    if not run.has_gate and plan.duplicates != Duplicates.CONCURRENT:
+        skipped = running_calls.skip_calls_with_unknown_outcome(run)
         if skipped:
             counts.waiting -= skipped
             return True

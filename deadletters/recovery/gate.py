@@ -1,15 +1,13 @@
-"""The gate of a policy's run: a circuit breaker that keeps letters waiting until their error has cleared.
+"""The gate of a policy's run, which keeps letters waiting until their error has cleared.
 
-- The gate is closed while `run.waiting_since` is set, as it is in a new run. The dispatcher then calls `step`, which
-  sends one letter a minute as a canary. A success opens the gate.
+- A new run's gate is closed (`run.is_gate_closed`), and `run.waiting_since` is the time when it closed. The dispatcher
+  then calls `step`, which sends one letter a minute as a canary. A success opens the gate. Start reading at `step`.
 - While the gate is open, the dispatcher sends letters as in any other run, limited by `window`. It closes the gate
   again if too many fail, or if none are left to send (`should_close`).
 
-A letter that fails again returns to the scheduler, which adds it to the run again after its backoff. Every waiting item
-is therefore already due.
-
-The run *releases* a letter that it has skipped: the letter becomes due for the scheduler again, and the item's
-`sends_left` becomes NULL. So `sends_left__isnull=False` selects the items that have not been released.
+If a letter fails again, the scheduler adds it to the run again after its backoff (`add_letters`). Every waiting item is
+therefore already due. If the run skips a letter, it *returns the letter to the scheduler*, for which the letter is then
+due again. The item stays in the run, but no longer matches `NOT_RETURNED_TO_SCHEDULER`.
 
 Unless a function says otherwise, its caller must have locked the run.
 """
@@ -45,7 +43,7 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.letters import DeadLetterQuerySet
-from deadletters.models.recovery import RANDOM_ORDER
+from deadletters.models.recovery import NOT_RETURNED_TO_SCHEDULER, RANDOM_ORDER
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import duplicates, snapshot, store
 from deadletters.recovery.duplicates import CloseResult
@@ -70,125 +68,18 @@ MAX_OTHER_OUTCOMES = 1_000
 _IS_AT_GATE = Q(
     Func("next_recovery_at", "due_since", function="deadletters_has_joined_gate", output_field=BooleanField())
 )
-"""Matches the letters that wait in a policy's run. `decide.sql` explains how their two times show that."""
+"""Matches the letters that wait in a policy's run. Their `next_recovery_at` is the deadline that `add_letters` sets."""
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
 """Matches the letters of tasks that beat has sent."""
-_UNRELEASED_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk"), sends_left__isnull=False)
-_HAS_WAITING_ITEM = Exists(_UNRELEASED_ITEMS.filter(state=ItemState.WAITING))
+
+_RUN_ITEMS = RecoveryItem.objects.filter(run=OuterRef("pk")).filter(NOT_RETURNED_TO_SCHEDULER)
+_HAS_WAITING_ITEM = Exists(_RUN_ITEMS.filter(state=ItemState.WAITING))
 _IS_CANARY_DUE = Q(next_canary_at=None) | Q(next_canary_at__lte=Now())
 _HAS_DELIVERED_CANARY = Exists(
-    _UNRELEASED_ITEMS.filter(
-        sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED]
-    )
+    _RUN_ITEMS.filter(sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED])
 )
 HAS_CANARY_WORK = Q(_HAS_WAITING_ITEM, _IS_CANARY_DUE) | Q(_HAS_DELIVERED_CANARY)
 """Matches the runs whose closed gate has a canary due, or may open because a canary is recovered or unconfirmed."""
-
-
-def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
-    """Add locked letters that are due to their policy's run, as waiting items.
-
-    A letter may wait for `MAX_WAIT` from its `due_since`. Its `next_recovery_at` becomes the end of that time, when the
-    scheduler holds the letter if it is still waiting. `MAX_WAIT` starts again after the run or the source has been
-    paused, or the schedule disabled.
-    """
-    snapshot.add_letters(run, {letter_id: row.sends_left or 0 for letter_id, row in decisions.items()})
-    now = database_now()
-    interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
-    resumed_at = get_resume_time(run.only_source)
-    due_since = Greatest(  # PostgreSQL's GREATEST ignores NULL.
-        Coalesce("due_since", Value(now)), Value(interrupted_at, DateTimeField()), Value(resumed_at, DateTimeField())
-    )
-    letters = DeadLetter.objects.filter(pk__in=decisions)
-    deadline = Func(due_since, function="deadletters_get_gate_deadline")
-    letters.update(due_since=due_since, next_recovery_at=deadline)
-    if letters.filter(_IS_PERIODIC).exists():
-        duplicates.skip_older_periodic(run)
-    wake_dispatcher()
-
-
-def release_skipped(run: RecoveryRun) -> bool:
-    """Release a batch of the letters that the run has skipped, except duplicates. Return True if any were released."""
-    return bool(_release_letters(run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)))
-
-
-def release_or_hold_letters(run: RecoveryRun) -> int:
-    """Release a batch of the letters of a run that is ending, and return their number.
-
-    If a user has stopped the run, hold the letters instead. Otherwise the scheduler would start another run for them.
-    """
-    if run.stop_reason == StopReason.BY_USER:
-        return _hold_letters(run)
-    return _release_letters(run.items.filter(state=ItemState.SKIPPED))
-
-
-def _hold_letters(run: RecoveryRun) -> int:
-    """Hold a batch of the letters that a stopped run has sent, or that would start the next run of its group."""
-    scheduled = _select_group_letters(run).filter(recovery_status=OPEN, next_recovery_at__isnull=False)
-    held_ids: list[UUID] = []
-    for selection in (runs.select_recovering(run), scheduled):
-        letters = selection.filter(operator_disposition=Disposition.NONE)
-        held_ids += letters.locked().values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE - len(held_ids)]
-    hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
-    DeadLetter.objects.filter(pk__in=held_ids).update(**hold, row_version=F("row_version") + 1)
-    apply_policies(held_ids)
-    entries = [
-        {"dead_letter_id": pk, "before": {"operator_disposition": Disposition.NONE}, "after": hold} for pk in held_ids
-    ]
-    actor = Actor(name=(run.stop_params or {}).get("user", ACTOR.name))
-    record_many(entries, actor=actor, action="triage", reason="Its recovery run was stopped.")
-    return len(held_ids)
-
-
-def _release_letters(items: QuerySet[RecoveryItem]) -> int:
-    """Return a batch of the items' letters to the scheduler, and return their number.
-
-    A letter that another transaction has locked is left for the next step.
-    """
-    item_ids = dict(items.filter(sends_left__isnull=False).values_list("dead_letter_id", "pk")[: store.SKIP_BATCH_SIZE])
-    if not item_ids:
-        return 0
-    at_gate = DeadLetter.objects.filter(_IS_AT_GATE, pk__in=item_ids)
-    unlocked = list(at_gate.select_for_update(skip_locked=True).values_list("pk", flat=True))
-    DeadLetter.objects.filter(pk__in=unlocked).update(next_recovery_at=F("due_since"))
-    # This queries `at_gate` again. The letters that still match are those that could not be locked.
-    released = item_ids.keys() - set(at_gate.values_list("pk", flat=True))
-    return RecoveryItem.objects.filter(pk__in=[item_ids[each] for each in released]).update(sends_left=None)
-
-
-def _has_scheduled_letter() -> Q:
-    """Match the items that have ended without a success, and whose letters the scheduler will add again."""
-    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), current_item_id=OuterRef("pk"))
-    scheduled = letters.filter(recovery_status=OPEN, due_since__isnull=False).exclude(next_recovery_at=None)
-    return Q(Exists(scheduled), state__in=[*FAILED, ItemState.TIMED_OUT])
-
-
-def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
-    """Return True if an open gate must close, because too many letters have failed or none are left to send.
-
-    The stop rule is applied to the latest outcomes only. With the default plan, the gate closes if 10 of the last 50
-    have failed. Otherwise the successes of a long run would hide that the error has returned.
-    """
-    if plan.stop_failures and counts.failed >= plan.stop_failures:
-        outcomes = run.items.filter(sends_left__isnull=False, sent_at__gte=run.opened_at)
-        outcomes = outcomes.exclude(state__in=[ItemState.WAITING, ItemState.SENT, ItemState.SKIPPED])
-        sample_size = round(plan.stop_failures / plan.stop_share)
-        latest = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:sample_size])
-        if sum(state in (*FAILED, ItemState.TIMED_OUT) for state in latest) >= plan.stop_failures:
-            return True
-    if counts.in_flight:
-        # Stay open for any waiting item, because it may only be waiting for an item that is in flight.
-        return not counts.waiting and counts.failed > 0
-    return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
-
-
-def close(run: RecoveryRun, counts: ItemCounts) -> None:
-    """Close an open gate. If any letter has failed, the first canary waits for `CANARY_INTERVAL`."""
-    now = database_now()
-    store.update_run(run.pk, waiting_since=now, next_canary_at=now + CANARY_INTERVAL if counts.failed else None)
-    if counts.failed:
-        _record(run, "run_wait_again")
-        wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
 
 
 def step(run: RecoveryRun, plan: Plan) -> bool:
@@ -201,7 +92,7 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     close_result = duplicates.close_older(run)
     if close_result is not CloseResult.NOTHING_TO_CLOSE:
         return close_result is CloseResult.BATCH_PROCESSED
-    if release_skipped(run):
+    if return_skipped_to_scheduler(run):
         return True
     if _has_succeeded(run, now):
         _open(run, now)
@@ -217,19 +108,75 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     return _send_canary(run, plan, now)
 
 
+def get_next_canary_time(run: RecoveryRun, plan: Plan, now: datetime) -> datetime | None:
+    """Return when a closed gate sends its next canary, or None if no letter could be sent then. Needs no lock."""
+    next_at = run.next_canary_at or run.waiting_since or now
+    return next_at if _select_candidates(run, plan, max(next_at, now)).exists() else None
+
+
+def _select_candidates(run: RecoveryRun, plan: Plan, now: datetime) -> QuerySet[RecoveryItem]:
+    """Return the items that could be sent as a canary at `now`."""
+    items = store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM, NOT_RETURNED_TO_SCHEDULER)
+    # A task that waits for its ETA would not show whether the error has cleared.
+    return items.exclude(delayed_until__gt=now)
+
+
+def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
+    """Send one letter through a closed gate. Return True if any item was sent or skipped."""
+    if not lock_calls():
+        wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
+        return False
+    items = _select_candidates(run, plan, now)
+    # The first canary is the oldest letter, which keeps the run in order if the error has already cleared. Later
+    # canaries come from the letters with the most sends left, shuffled. Letters that can never succeed are
+    # often adjacent, and trying them in order would keep the gate closed.
+    if run.canary_count == 0:
+        items = items.order_by("-is_canary", "position")
+    else:
+        items = items.order_by("-sends_left", RANDOM_ORDER)
+    candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
+    if not candidates:
+        # The search may have read every item, so do not repeat it before the next interval.
+        store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)
+        return bool(store.skip_rejected_items(run.pk, plan))
+
+    for item_id in candidates:
+        sent_by_source, skipped = store.send_batch(run, plan, [item_id])
+        if sent_by_source:
+            store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL, canary_count=F("canary_count") + 1)
+            wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
+            for source in sent_by_source:
+                wakeups.wake(source)
+            return True
+        if not skipped:
+            return False  # For example, `store.lock_groups` has failed.
+    store.skip_rejected_items(run.pk, plan)  # Every candidate was skipped, so the whole group is probably held.
+    return True
+
+
 def _has_letters_to_send(run: RecoveryRun) -> bool:
     """Return True if any of the run's letters waits, or will be due again."""
-    return run.items.filter(state=ItemState.WAITING).exists() or run.items.filter(_has_scheduled_letter()).exists()
+    return run.items.filter(state=ItemState.WAITING).exists() or run.items.filter(_will_be_added_again()).exists()
+
+
+def _will_be_added_again() -> Q:
+    """Match the items that have ended without a success, and whose letters the scheduler will add again."""
+    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), current_item_id=OuterRef("pk"))
+    scheduled = letters.filter(recovery_status=OPEN, due_since__isnull=False).exclude(next_recovery_at=None)
+    return Q(Exists(scheduled), state__in=[*FAILED, ItemState.TIMED_OUT])
 
 
 def _finish(run: RecoveryRun) -> bool:
-    """End a run that has nothing left to send, or release a batch of its letters first. Return False to wait."""
-    if release_or_hold_letters(run):
+    """End a run that has nothing left to send. Return False if the run has to wait.
+
+    Its skipped letters first go back to the scheduler, one batch in each step.
+    """
+    if return_or_hold_letters(run):
         return True
-    if run.items.filter(state=ItemState.SKIPPED, sends_left__isnull=False).exists():
-        return False  # A skipped item has not been released yet, because its letter is locked.
-    silent_canaries = _get_unconfirmed_canaries(run).filter(~_has_returned())
-    if silent_canaries.exists() and not _have_canary_deadlines_passed(run):
+    if run.items.filter(NOT_RETURNED_TO_SCHEDULER, state=ItemState.SKIPPED).exists():
+        return False  # A skipped letter could not be returned to the scheduler, because it is locked.
+    canaries_without_failure = _get_unconfirmed_canaries(run).filter(~_has_failed_as_new_letter())
+    if canaries_without_failure.exists() and not _have_canary_deadlines_passed(run):
         return False  # If an unconfirmed canary comes back as a letter, this run must try it again.
     if _awaits_duplicates(run):
         return False
@@ -245,11 +192,15 @@ def _awaits_duplicates(run: RecoveryRun) -> bool:
     become due, this run closes the identical ones as duplicates, whereas a new run would send them.
     """
     periodic = DeadLetter.objects.filter(_IS_PERIODIC, pk=OuterRef("dead_letter_id"))
-    sent_at = run.items.filter(Exists(periodic), state=ItemState.RECOVERED).aggregate(at=Max("sent_at"))["at"]
-    if sent_at is None:
+    recovered_items = run.items.filter(Exists(periodic), state=ItemState.RECOVERED)
+    last_sent_at = recovered_items.aggregate(at=Max("sent_at"))["at"]
+    if last_sent_at is None:
         return False
-    delayed = _select_group_letters(run).filter(_IS_PERIODIC, recovery_status=OPEN, due_since=None)
-    return delayed.filter(first_dead_lettered_at__lte=sent_at, next_recovery_at__lte=sent_at + MAX_WAIT).exists()
+    not_yet_due = _select_group_letters(run).filter(_IS_PERIODIC, recovery_status=OPEN, due_since=None)
+    possible_duplicates = not_yet_due.filter(
+        first_dead_lettered_at__lte=last_sent_at, next_recovery_at__lte=last_sent_at + MAX_WAIT
+    )
+    return possible_duplicates.exists()
 
 
 def _have_canary_deadlines_passed(run: RecoveryRun) -> bool:
@@ -288,11 +239,12 @@ def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: 
     if checked_at is None:
         return False
     cutoff = checked_at - timedelta(seconds=conf().observation_seconds)
-    retries = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), due_at__gt=cutoff)
-    return canaries.filter(~Exists(retries), ~_has_returned(), ended_at__lte=cutoff).exists()
+    # A message that became due after the cutoff has not had the whole time to fail.
+    recently_due = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), due_at__gt=cutoff)
+    return canaries.filter(~Exists(recently_due), ~_has_failed_as_new_letter(), ended_at__lte=cutoff).exists()
 
 
-def _has_returned() -> Exists:
+def _has_failed_as_new_letter() -> Exists:
     """Match the items whose message has failed again without its recovery token, and so has become a new letter.
 
     The new letter has the same digest and source, was imported after the recovery, and has inherited the count in
@@ -326,77 +278,141 @@ def _has_other_success(run: RecoveryRun) -> bool:
 
 
 def _select_group_letters(run: RecoveryRun) -> DeadLetterQuerySet:
-    fingerprints = GroupFingerprint.objects.filter(group=run.group_id)
-    return DeadLetter.objects.filter(
-        Exists(
-            fingerprints.filter(
-                fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
-            )
-        ),
-        source_table=run.only_source,
+    """Return the letters of the run's group and source, including those that are not in the run."""
+    group_fingerprints = GroupFingerprint.objects.filter(group=run.group_id)
+    matching_fingerprints = group_fingerprints.filter(
+        fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
     )
+    return DeadLetter.objects.filter(Exists(matching_fingerprints), source_table=run.only_source)
 
 
 def _open(run: RecoveryRun, now: datetime) -> None:
     """Open the gate, and end the backoff of the group's letters, so that they can join the run at once."""
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
-    delayed = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
-    delayed = delayed.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
-    letter_ids = list(delayed.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_BACKOFFS_ENDED])
-    apply_policies(letter_ids)
+    sent_before = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
+    in_backoff = sent_before.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
+    letter_ids = list(in_backoff.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_BACKOFFS_ENDED])
+    apply_policies(letter_ids)  # The policies ignore a backoff that began before the run's new `opened_at`.
     decisions = decide(letter_ids, now=now)
     run.refresh_from_db()
-    add_letters(run, {pk: row for pk, row in decisions.items() if row.run_id == run.pk and row.is_due(now)})
+    due_decisions = {
+        letter_id: decision
+        for letter_id, decision in decisions.items()
+        if decision.run_id == run.pk and decision.is_due(now)
+    }
+    add_letters(run, due_decisions)
     duplicates.skip_older_periodic(run)  # Periodic letters may have joined while the canary was running.
     if _has_letters_to_send(run):
         _record(run, "run_continue", canaries=run.canary_count)
 
 
-def get_next_canary_time(run: RecoveryRun, plan: Plan, now: datetime) -> datetime | None:
-    """Return when a closed gate sends its next canary, or None if no letter could be sent then. Needs no lock."""
-    next_at = run.next_canary_at or run.waiting_since or now
-    return next_at if _select_candidates(run, plan, max(next_at, now)).exists() else None
+def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Return True if an open gate must close, because too many letters have failed or none are left to send.
 
-
-def _select_candidates(run: RecoveryRun, plan: Plan, now: datetime) -> QuerySet[RecoveryItem]:
-    items = store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM, sends_left__isnull=False)
-    # A task that waits for its ETA would not show whether the error has cleared.
-    return items.exclude(delayed_until__gt=now)
-
-
-def _send_canary(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
-    """Send one letter through a closed gate. Return True if any item was sent or skipped."""
-    if not lock_calls():
-        wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
-        return False
-    items = _select_candidates(run, plan, now)
-    # The first canary is the oldest letter, which keeps the run in order if the error has already cleared. Later
-    # canaries come from the letters with the most sends left, shuffled. Letters that can never succeed are
-    # often adjacent, and trying them in order would keep the gate closed.
-    if run.canary_count == 0:
-        items = items.order_by("-is_canary", "position")
-    else:
-        items = items.order_by("-sends_left", RANDOM_ORDER)
-    candidates = list(items.values_list("pk", flat=True)[:MAX_CANDIDATES])
-    if not candidates:
-        # The search may have read every item, so do not repeat it before the next interval.
-        store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL)
-        return bool(store.skip_rejected_items(run.pk, plan))
-
-    for item_id in candidates:
-        sent_by_source, skipped = store.send_batch(run, plan, [item_id])
-        if sent_by_source:
-            store.update_run(run.pk, next_canary_at=now + CANARY_INTERVAL, canary_count=F("canary_count") + 1)
-            wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
-            for source in sent_by_source:
-                wakeups.wake(source)
+    The stop rule is applied to the latest outcomes only. With the default plan, the gate closes if 10 of the last 50
+    have failed. Otherwise the successes of a long run would hide that the error has returned.
+    """
+    if plan.stop_failures and counts.failed >= plan.stop_failures:
+        outcomes = run.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=run.opened_at)
+        outcomes = outcomes.exclude(state__in=[ItemState.WAITING, ItemState.SENT, ItemState.SKIPPED])
+        sample_size = round(plan.stop_failures / plan.stop_share)
+        latest_states = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:sample_size])
+        failures = [state for state in latest_states if state in (*FAILED, ItemState.TIMED_OUT)]
+        if len(failures) >= plan.stop_failures:
             return True
-        if not skipped:
-            return False
-    store.skip_rejected_items(run.pk, plan)  # Every candidate was skipped, so the whole group is probably held.
-    return True
+    if counts.in_flight:
+        # Stay open for any waiting item, because it may only be waiting for an item that is in flight.
+        return not counts.waiting and counts.failed > 0
+    return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
+
+
+def close(run: RecoveryRun, counts: ItemCounts) -> None:
+    """Close an open gate. If any letter has failed, the first canary waits for `CANARY_INTERVAL`."""
+    now = database_now()
+    next_canary_at = now + CANARY_INTERVAL if counts.failed else None
+    store.update_run(run.pk, waiting_since=now, next_canary_at=next_canary_at)
+    if counts.failed:
+        _record(run, "run_wait_again")
+        wake_dispatcher_after(CANARY_INTERVAL.total_seconds())
+
+
+def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
+    """Add locked letters that are due to their policy's run, as waiting items.
+
+    A letter may wait for `MAX_WAIT` from its `due_since`. Its `next_recovery_at` becomes the end of that time, when the
+    scheduler holds the letter if it is still waiting. `MAX_WAIT` starts again after the run or the source has been
+    paused, or the schedule disabled.
+    """
+    sends_left = {letter_id: decision.sends_left or 0 for letter_id, decision in decisions.items()}
+    snapshot.add_letters(run, sends_left)
+    now = database_now()
+    interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
+    resumed_at = get_resume_time(run.only_source)
+    due_since = Greatest(  # PostgreSQL's GREATEST ignores NULL.
+        Coalesce("due_since", Value(now)), Value(interrupted_at, DateTimeField()), Value(resumed_at, DateTimeField())
+    )
+    letters = DeadLetter.objects.filter(pk__in=decisions)
+    deadline = Func(due_since, function="deadletters_get_gate_deadline")
+    letters.update(due_since=due_since, next_recovery_at=deadline)
+    if letters.filter(_IS_PERIODIC).exists():
+        duplicates.skip_older_periodic(run)
+    wake_dispatcher()
+
+
+def return_skipped_to_scheduler(run: RecoveryRun) -> bool:
+    """Return a batch of skipped letters, except duplicates, to the scheduler. The result is True if there were any."""
+    skipped_items = run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)
+    return _return_to_scheduler(skipped_items) > 0
+
+
+def return_or_hold_letters(run: RecoveryRun) -> int:
+    """Return a batch of the skipped letters of an ending run to the scheduler. The result is the size of the batch.
+
+    If a user has stopped the run, hold its letters instead. Otherwise the scheduler would start another run for them.
+    """
+    if run.stop_reason == StopReason.BY_USER:
+        return _hold_letters(run)
+    return _return_to_scheduler(run.items.filter(state=ItemState.SKIPPED))
+
+
+def _hold_letters(run: RecoveryRun) -> int:
+    """Hold a batch of the letters that a stopped run has sent, or that would start the next run of its group."""
+    scheduled = _select_group_letters(run).filter(recovery_status=OPEN, next_recovery_at__isnull=False)
+    held_ids: list[UUID] = []
+    for selection in (runs.select_recovering(run), scheduled):
+        letters = selection.filter(operator_disposition=Disposition.NONE)
+        held_ids += letters.locked().values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE - len(held_ids)]
+    hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
+    DeadLetter.objects.filter(pk__in=held_ids).update(**hold, row_version=F("row_version") + 1)
+    apply_policies(held_ids)
+    entries = [
+        {"dead_letter_id": pk, "before": {"operator_disposition": Disposition.NONE}, "after": hold} for pk in held_ids
+    ]
+    actor = Actor(name=(run.stop_params or {}).get("user", ACTOR.name))
+    record_many(entries, actor=actor, action="triage", reason="Its recovery run was stopped.")
+    return len(held_ids)
+
+
+def _return_to_scheduler(items: QuerySet[RecoveryItem]) -> int:
+    """Make a batch of the items' letters due for the scheduler again, and return their number.
+
+    A letter that another transaction has locked is left for the next step.
+    """
+    batch = items.filter(NOT_RETURNED_TO_SCHEDULER).values_list("dead_letter_id", "pk")[: store.SKIP_BATCH_SIZE]
+    item_id_by_letter = dict(batch)
+    if not item_id_by_letter:
+        return 0
+    at_gate = DeadLetter.objects.filter(_IS_AT_GATE, pk__in=item_id_by_letter)
+    locked_ids = list(at_gate.select_for_update(skip_locked=True).values_list("pk", flat=True))
+    DeadLetter.objects.filter(pk__in=locked_ids).update(next_recovery_at=F("due_since"))
+    # This queries `at_gate` again. The letters that still match are those that could not be locked.
+    remaining_ids = set(at_gate.values_list("pk", flat=True))
+    returned_ids = item_id_by_letter.keys() - remaining_ids
+    item_ids = [item_id_by_letter[letter_id] for letter_id in returned_ids]
+    return RecoveryItem.objects.filter(pk__in=item_ids).update(sends_left=None)  # See `NOT_RETURNED_TO_SCHEDULER`.
 
 
 def _record(run: RecoveryRun, action: str, **values: object) -> None:
+    """Write a change of the gate to both the audit log and the application log."""
     record(actor=ACTOR, action=action, run_id=run.pk, group_id=run.group_id, after=values or None)
     log.info(action, run_id=str(run.pk), **values)

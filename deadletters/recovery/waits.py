@@ -101,8 +101,8 @@ def get_wait(run: RecoveryRun) -> Wait | None:
         return Wait(kind=WaitKind.SCHEDULE_DISABLED, since=run.started_at or now)
     if wait := _get_pause_wait(run, plan):
         return wait
-    if run.waiting_since:
-        return _get_gate_wait(run, plan, now, since=run.waiting_since)
+    if gate_closed_at := run.waiting_since:
+        return _get_gate_wait(run, plan, now, since=gate_closed_at)
     return _get_window_wait(run, plan, now)
 
 
@@ -119,10 +119,10 @@ def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
 def _get_window_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
     """Return the wait of a running run that has no gate, or whose gate is open."""
     counts = ItemCounts.load(run, plan)
-    ends_canary = counts.ends_canary(run, plan)
+    can_judge_canaries = counts.can_judge_canaries(run, plan)
     if not run.has_gate and counts.get_stop_reason(run, plan):
         return None
-    if ends_canary and counts.waiting:
+    if can_judge_canaries and counts.waiting:
         return get_observation(run, plan)
     can_send = counts.waiting and counts.get_capacity(run, plan) > 0
     if not can_send:

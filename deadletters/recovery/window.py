@@ -1,13 +1,16 @@
 """Decide how many letters a run may have in flight.
 
 The window starts at the number of canaries and grows with each success, so a handler that is still broken gets few
-letters before the stop rule applies.
+letters before the stop rule applies. Start reading at `ItemCounts.get_capacity`.
 
 A letter that was lost, for example with a killed worker, must not fill a place in the window until it times out. But a
-lost letter looks the same as a letter whose consumer is slow or down. To tell them apart, a run with a full window
-sends single *extra* letters, after 30 seconds, 1 minute, 2 minutes and so on. If an extra letter gets an outcome, the
-consumer works. The overdue letters that were sent before it are then *overtaken*, and no longer fill the window. For a
-delayed letter, these times start when it is due.
+lost letter looks the same as a letter whose consumer is slow or down. A run tells them apart as follows:
+
+1. A letter is *overdue* if it has no outcome 30 seconds after it was sent or, if it was delayed, after it became due.
+2. While a letter is overdue, the run may send *extra* letters beyond its window: one after those 30 seconds, another
+   after 1 minute, another after 2 minutes, and so on.
+3. If a later letter gets an outcome, the consumer works. The overdue letters that were due before that letter was sent
+   are then *overtaken*, and no longer fill the window.
 
 A build retry judges its canaries differently from an operator's run. Nobody has chosen its letters, so some of them
 may never succeed, and nobody is watching to start it again. It therefore replaces failed canaries until one succeeds,
@@ -42,6 +45,12 @@ FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
 #
 # Nearly all items are waiting or have succeeded, and counting them all would slow every step of a large run. Those two
 # counts therefore have a LIMIT, above which the exact number changes no decision. `ItemCounts` describes each column.
+#
+# The subquery `facts` names three conditions on an item:
+# - `keeps_place`: if the item is sent, it fills a place in the window. `ItemCounts.delayed` counts the others.
+# - `is_recent`: the item was sent since the gate last opened. This is always true if the run has no `opened_at`.
+# - `is_excused`: the item does not count as a failure. An operator has ended the wait for it, its worker was lost, or
+#   it is a canary of a build retry that has passed its canary phase.
 _COUNTS_SQL = """
 SELECT totals.*, waiting.count AS waiting, succeeded.count AS succeeded
   FROM (SELECT count(*) FILTER (WHERE state = 'sent' AND keeps_place) AS in_flight,
@@ -77,15 +86,16 @@ class ItemCounts:
         in_flight: Sent items without an outcome, excluding the delayed ones.
         delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window. A
             canary keeps its place, and so does an item that is retrying, which may be about to fail.
-        succeeded: Recovered and redelivered items that were sent since the run's `opened_at`, counted as far as the
-            window and the stop rule depend on them.
-        failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
-            The failed canaries of a build retry no longer count once the run has passed its canary.
+        succeeded: Recovered and redelivered items that were sent since the run's `opened_at`. Counting stops at a
+            number above which neither the window nor the stop rule would change.
+        failed: Failed and timed out items that were sent since `opened_at`, except those for which `is_excused` is
+            true in `_COUNTS_SQL`.
         lost: Items whose worker claimed the message and was then lost. They have neither succeeded nor failed.
         overtaken: Overdue items in flight that were due before the latest item with an outcome was sent.
         extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
         run_timestamp: The run's `dispatched_at` after this process's last step. If the run now has another value,
             another process has taken a step, and these counts are stale.
+        counted_at: The value of `time.monotonic` when the items were counted.
     """
 
     waiting: int
@@ -102,6 +112,7 @@ class ItemCounts:
 
     @classmethod
     def load(cls, run: RecoveryRun, plan: Plan) -> Self:
+        """Count the items of a run in the database."""
         params = {
             "run": run.pk,
             "is_in_canary": plan.is_in_canary(run),
@@ -112,17 +123,19 @@ class ItemCounts:
             "successes_per_failure": plan.get_successes_per_failure(),
         }
         counts = cls(**fetch_all(_COUNTS_SQL, params)[0]._asdict())
-        if _awaits_first_success(run, plan) and counts.failed + counts.in_flight >= MAX_BUILD_CANARIES:
+        if _is_build_retry_in_canary(run, plan) and counts.failed + counts.in_flight >= MAX_BUILD_CANARIES:
             return counts  # No extra letter may be sent.
-        # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
-        if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
+        # `_count_overdue` can read the whole run, so call it only if its result could let another item be sent. The
+        # window of a large run soon reaches the plan's in-flight limit, which extra letters may not exceed.
+        is_below_limit = 0 < counts.in_flight < plan.in_flight
+        if counts.waiting and is_below_limit and counts.get_window(run, plan) < plan.in_flight:
             counts._count_overdue(run, plan)
         return counts
 
     def _count_overdue(self, run: RecoveryRun, plan: Plan) -> None:
         """Set `overtaken`, `extra` and `next_extra_at`, as the module docstring describes."""
         is_in_flight = Q(state=ItemState.SENT)
-        if not plan.is_in_canary(run):
+        if not plan.is_in_canary(run):  # This is the condition `keeps_place` of `_COUNTS_SQL`.
             is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
         now = database_now()
         in_flight = run.items.filter(is_in_flight).annotate(due_at=Coalesce("delayed_until", "sent_at"))
@@ -132,17 +145,21 @@ class ItemCounts:
             with_outcome = run.items.filter(state__in=[*_SUCCEEDED, *FAILED])
             last_sent_at = with_outcome.aggregate(at=Max("sent_at"))["at"]
             # If no item has an outcome, nothing is overtaken, because no item is due before `oldest_due_at`.
-            is_overtaken = Q(due_at__lt=min(last_sent_at or oldest_due_at, overdue_cutoff))
+            overtaken_before = min(last_sent_at, overdue_cutoff) if last_sent_at else oldest_due_at
+            is_overtaken = Q(due_at__lt=overtaken_before)
             row = in_flight.aggregate(
                 overtaken=Count("pk", filter=is_overtaken), at=Min("due_at", filter=~is_overtaken)
             )
             self.overtaken = row["overtaken"]
             oldest_due_at = row["at"]  # Only the items that are not overtaken allow extra letters.
         if oldest_due_at:
-            periods = (now - oldest_due_at) / OVERDUE_AFTER
-            # One extra letter is allowed after 1 period, two after 2 periods, three after 4, and so on.
-            self.extra = int(math.log2(periods)) + 1 if periods >= 1 else 0
-            self.next_extra_at = oldest_due_at + OVERDUE_AFTER * 2**self.extra
+            self._allow_extra_letters(oldest_due_at, now)
+
+    def _allow_extra_letters(self, oldest_due_at: datetime, now: datetime) -> None:
+        """Allow one extra letter after 1 period of `OVERDUE_AFTER`, two after 2 periods, three after 4, and so on."""
+        periods = (now - oldest_due_at) / OVERDUE_AFTER
+        self.extra = int(math.log2(periods)) + 1 if periods >= 1 else 0
+        self.next_extra_at = oldest_due_at + OVERDUE_AFTER * 2**self.extra
 
     @property
     def completed(self) -> int:
@@ -150,38 +167,44 @@ class ItemCounts:
 
     def get_stop_reason(self, run: RecoveryRun, plan: Plan) -> StopReason | None:
         """Return why the run must stop, or None if it may continue."""
-        if _awaits_first_success(run, plan):
+        if _is_build_retry_in_canary(run, plan):
             if self.failed >= MAX_BUILD_CANARIES and not self.succeeded:
                 return StopReason.CANARY_FAILED
-        elif plan.should_stop(failed=self.failed, completed=self.completed, is_canary=self.ends_canary(run, plan)):
-            return StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
-        return StopReason.CLAIMS_LOST if self._keeps_losing_claims(run, plan) else None
+        else:
+            is_canary = self.can_judge_canaries(run, plan)
+            if plan.should_stop(failed=self.failed, completed=self.completed, is_canary=is_canary):
+                return StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
+        if self._keeps_losing_claims(run, plan):
+            return StopReason.CLAIMS_LOST
+        return None
 
     def _keeps_losing_claims(self, run: RecoveryRun, plan: Plan) -> bool:
-        """Return True if `plan.stop_failures` claims have been lost since the latest outcome.
+        """Return True if workers have been lost with `plan.stop_failures` of the run's items since the latest outcome.
 
-        A single lost worker can hold any number of claims, which is no reason to stop. So this also requires that a
-        letter which was sent after one of those losses was lost too.
+        A single lost worker can have claimed any number of messages, which is no reason to stop. So this also requires
+        that a letter which was sent after one of those losses was lost too.
         """
         if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
             return False
         lost = run.items.filter(state=ItemState.TIMED_OUT, reason=ItemReason.CLAIM_LOST)
+        # Find the shortest series of recent losses that meets both conditions. It starts before the last lost letter
+        # was sent, and no later than the Nth most recent loss, where N is `stop_failures`.
         last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
-        # The Nth most recent loss, where N is `stop_failures`.
         nth_lost_at = lost.order_by("-ended_at").values("ended_at")[plan.stop_failures - 1 : plan.stop_failures]
-        earlier_losses = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=nth_lost_at)
-        losing_since = earlier_losses.aggregate(at=Max("ended_at"))["at"]
-        if losing_since is None:
+        possible_starts = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=nth_lost_at)
+        series_started_at = possible_starts.aggregate(at=Max("ended_at"))["at"]
+        if series_started_at is None:
             return False
-        return not run.items.filter(state__in=[*_SUCCEEDED, *FAILED], ended_at__gt=losing_since).exists()
+        later_outcomes = run.items.filter(state__in=[*_SUCCEEDED, *FAILED], ended_at__gt=series_started_at)
+        return not later_outcomes.exists()
 
     def is_current(self, run: RecoveryRun) -> bool:
         """Return True if these cached counts are recent, and no other process has taken a step of the run since."""
         return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS
 
-    def ends_canary(self, run: RecoveryRun, plan: Plan) -> bool:
+    def can_judge_canaries(self, run: RecoveryRun, plan: Plan) -> bool:
         """Return True if the run is in its canary phase, and has enough outcomes to judge the canaries."""
-        if _awaits_first_success(run, plan):
+        if _is_build_retry_in_canary(run, plan):
             return self.succeeded > 0
         if not plan.is_in_canary(run):
             return False
@@ -194,7 +217,7 @@ class ItemCounts:
         In the canary phase, each completed canary shrinks the window, so that only `plan.canary` letters are tried. A
         build retry keeps the full size, because it replaces failed canaries.
         """
-        if _awaits_first_success(run, plan):
+        if _is_build_retry_in_canary(run, plan):
             return plan.canary
         if plan.is_in_canary(run):
             return plan.canary - self.completed
@@ -202,14 +225,14 @@ class ItemCounts:
 
     def get_capacity(self, run: RecoveryRun, plan: Plan) -> int:
         """Return how many more items may be sent. The plan's in-flight limit also counts extra and overtaken items."""
-        if self.ends_canary(run, plan):
+        if self.can_judge_canaries(run, plan):
             return 0
         max_in_flight = min(self.get_window(run, plan) + self.extra + self.overtaken, plan.in_flight)
-        if _awaits_first_success(run, plan):
+        if _is_build_retry_in_canary(run, plan):
             max_in_flight = min(max_in_flight, MAX_BUILD_CANARIES - self.failed)
         return max_in_flight - self.in_flight
 
 
-def _awaits_first_success(run: RecoveryRun, plan: Plan) -> bool:
-    """Return True for a build retry that has not yet passed its canary."""
+def _is_build_retry_in_canary(run: RecoveryRun, plan: Plan) -> bool:
+    """Return True for a build retry that is in its canary phase, and so still replaces failed canaries."""
     return run.is_build_retry and plan.is_in_canary(run)

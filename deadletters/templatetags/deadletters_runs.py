@@ -78,7 +78,7 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     title = masked(describe_scope(run))
     if group:
         quoted = f"“{shorten(group_title(group), MAX_GROUP_TITLE)}”"
-        if run.is_by_policy:
+        if run.has_gate:
             title = f"{title}: {quoted}"
         elif run.scope == {"filter": {"group": str(run.group_id)}}:
             title = _("Group %(title)s") % {"title": quoted}

@@ -188,7 +188,7 @@ def _build_result(delivery: Delivery, acknowledgement: Acknowledgement, *, can_w
 
 def _discard_overtaken(delivery: Delivery) -> Result:
     """Return the result that deletes a recovery whose outcome is already known, without counting an attempt."""
-    return Result(delivery, OutcomeKind.SUCCESS, delivery.account(Event.SKIPPED).counters)
+    return Result(delivery, OutcomeKind.SUCCESS, delivery.account(Event.NOT_CALLED).counters)
 
 
 def end_overtaken(source: str, tokens: Iterable[object]) -> None:

@@ -183,7 +183,7 @@ def get_plan(run: RecoveryRun) -> Plan | None:
 
 def describe_scope(run: RecoveryRun) -> str:
     """Describe a run's scope in the active language. `scope_label` is the stored English description."""
-    if run.is_by_policy:
+    if run.has_gate:
         return _("Automatic recovery in %(source)s") % {"source": describe_sources(run.sources or ())}
     if (translation.get_language() or "en").startswith("en"):
         return run.scope_label
@@ -289,7 +289,7 @@ def count_new_matches(run: RecoveryRun) -> int:
         scope = parse_scope(run.scope)
     except ValidationError:
         return 0
-    if not isinstance(scope, Matching) or run.snapshot_at is None or run.is_by_policy:
+    if not isinstance(scope, Matching) or run.snapshot_at is None or run.has_gate:
         return 0
     is_in_run = Exists(run.items.filter(dead_letter_id=OuterRef("pk")))
     count = 0

@@ -132,13 +132,20 @@ class RecoverForm(SendingForm):
         self.fields["digest"].required = bool(submitted_fields)
 
     def clean_by_name(self) -> bool:
-        """See `clean_by_position`."""
+        """Reject `by_name` together with `by_position`, because they pass the arguments in opposite ways.
+
+        Ignore `by_name` if the letter's arguments no longer fit by name, which can change after the page was shown.
+        """
+        # `by_position` is cleaned after this field, so it is not in `cleaned_data` yet.
         if self.cleaned_data["by_name"] and self.data.get("by_position"):
             raise forms.ValidationError(_("Recover either by name or by position."))
         return bool(self.cleaned_data["by_name"]) and self.letter.fits_by_name
 
     def clean_by_position(self) -> bool:
-        """The refusal may have ended since the page was shown. The worker then checks the call again."""
+        """Ignore `by_position` unless a worker has refused the task's arguments.
+
+        The refusal may have ended since the page was shown. The worker then checks the call again.
+        """
         return self.cleaned_data["by_position"] and self.letter.refusal_code == SIGNATURE_CHANGED
 
 

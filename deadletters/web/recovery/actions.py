@@ -124,6 +124,6 @@ def _describe_state_change(action: str, run: RecoveryRun) -> str:
         return _("Ended the wait.")
     if action == "discard":
         return _("Discarded the run. Nothing was sent.")
-    if run.is_by_policy and not run.has_ended:
+    if run.has_gate and not run.has_ended:
         return _("Stopped the run. Its letters are held until you release or recover them.")
     return _("Stopped the run.")

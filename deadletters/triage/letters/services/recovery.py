@@ -141,7 +141,10 @@ def _send(letter: DeadLetter, actor: Actor, *, acknowledge_warnings: bool) -> tu
         return RecoverResult.HAS_WARNINGS, warnings
     if transitions.is_call_in_run(letter.pk):
         return RecoverResult.SAME_CALL_RUNNING, warnings
-    return RecoverResult(transitions.recover(letter.pk, actor.name) or ""), warnings
+    result = transitions.recover(letter.pk, actor.name)
+    if result is None:  # This cannot happen while the caller holds the letter's lock.
+        raise ValueError(f"Letter {letter.pk} does not exist.")
+    return result, warnings
 
 
 def _save_call_choice(letter: DeadLetter, *, by_name: bool) -> dict[str, bool]:
