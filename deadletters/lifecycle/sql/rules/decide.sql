@@ -18,6 +18,18 @@
 --
 -- If the run sends the letter in between and it fails again, the letter starts another delay, but keeps its due_since.
 --
+-- next_recovery_at has one meaning: when the scheduler next checks the letter. NULL means never. Step 2 reads the saved value,
+-- and step 4 computes the new one. The time depends on what the letter waits for:
+--
+--     The letter waits for                     next_recovery_at                 Set by
+--     the end of its delay, or its task's ETA  that time                        step 4
+--     its policy's run, at the gate            the gate deadline                recovery/gate.py and step 4
+--     another run, which may skip it           a poll in 10 minutes or more     step 4; recovery/scheduler.py for "Retry now"
+--     a warning to time out                    that time, or a later due time   step 4
+--     a handler                                NULL, then now once one exists   recovery/missing_handlers.py
+--     a group or a busy run, although due      30 seconds after each check      recovery/scheduler.py
+--     an operator                              NULL                             step 4
+--
 -- The decision 'in_flight' means that a warning of the class 'wait' applies, because the task may still run elsewhere. It
 -- is unrelated to a run's items that are "in flight", which have been sent and have no outcome yet.
 --
@@ -110,7 +122,8 @@ SELECT NULL::timestamptz AS due_at,               -- NULL if the policy would no
 -- p_reschedule: compute the end of the delay again, instead of trusting the letter's next_recovery_at.
 -- p_policies: for a simulation; see policies.sql. A simulation does not wait for a letter to be grouped.
 -- p_is_enabled: the recovery schedule is enabled.
--- p_is_saving: return the changes for deadletters_apply_policies instead of the explanation.
+-- p_is_saving: return the changes for deadletters_apply_policies instead of the explanation. This also affects one decision:
+--     a letter that has a policy but no next_recovery_at is about to get a time, so it is not 'manual'. See is_unscheduled.
 -- p_max_age_days: see deadletters_is_too_old. It affects only the explanation.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL,
@@ -207,59 +220,75 @@ CREATE FUNCTION deadletters_get_gate_deadline(p_due_since timestamptz) RETURNS t
     SELECT p_due_since + {{max_wait}}
 $$;
 
--- Returns true if a letter has joined a gate, and NULL if either of its two times is NULL.
---
--- next_recovery_at is when the scheduler checks a letter next. That is usually the end of the letter's delay. Once the
--- letter has joined a gate, it is exactly the deadline above. No other column of the letter says which meaning applies.
+-- Returns true if a letter has joined a gate, and NULL if either of its two times is NULL. The letter has no flag for this.
+-- It has joined if its next_recovery_at is exactly the gate deadline.
 CREATE FUNCTION deadletters_has_joined_gate(p_next_recovery_at timestamptz, p_due_since timestamptz) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT p_next_recovery_at = deadletters_get_gate_deadline(p_due_since)
 $$;
 
--- Step 2: returns when a letter's policy would send it.
+-- Step 2: returns when a letter's policy would send it, and how many sends and how much time the letter has left.
 CREATE FUNCTION deadletters_get_schedule(
     p_letter deadletters_step_letter, p_gate deadletters_step_gate, p_now timestamptz, p_reschedule boolean,
     p_is_saving boolean
 ) RETURNS deadletters_step_schedule LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_is_manual boolean := p_letter.max_recoveries IS NULL;
-    -- Each send doubles the delay, but a later success in the group ends this backoff.
-    v_doublings integer := CASE WHEN p_gate.opened_at > coalesce(p_letter.last_recovery_at, p_letter.delay_starts_at) THEN 0
-                                ELSE p_letter.recovery_attempts END;
-    v_delay_ends_at timestamptz := CASE
-        WHEN v_is_manual THEN NULL
-        -- The letter waits for a handler instead of a delay. See recovery/missing_handlers.py.
-        WHEN p_letter.awaits_handler AND p_letter.next_recovery_at IS NULL THEN NULL
-        -- The caller does not trust the saved time, or there is none.
-        WHEN p_reschedule OR p_letter.next_recovery_at IS NULL
-            THEN deadletters_get_due_at(p_letter.id, p_letter.delay_starts_at, p_letter.first_delay_seconds, v_doublings)
-        -- The delay has ended, and the gate deadline has replaced the saved time. due_since stands in for it.
-        WHEN deadletters_has_joined_gate(p_letter.next_recovery_at, p_letter.due_since) THEN p_letter.due_since
-        -- The saved time is the end of the delay.
-        ELSE p_letter.next_recovery_at END;
+    v_saved_check timestamptz := p_letter.next_recovery_at;
+    v_doublings integer := p_letter.recovery_attempts;
+    v_delay_ends_at timestamptz;
     v_first_delay_ends_at timestamptz;
     v_eta timestamptz;
-    -- Recovery may have been paused, or the policy's run interrupted, since the letter fell due. MAX_WAIT then starts again.
-    v_deadline timestamptz := greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
+    v_deadline timestamptz;
+    v_is_paused boolean;
+    v_will_get_time boolean;
     v_schedule deadletters_step_schedule;
 BEGIN
-    IF p_letter.is_automatic AND p_letter.is_policy_pending THEN  -- The saved time may be too early for the new policy.
+    -- Each send doubles the delay, but a later success in the group, which opens the gate, ends this backoff.
+    IF p_gate.opened_at > coalesce(p_letter.last_recovery_at, p_letter.delay_starts_at) THEN
+        v_doublings := 0;
+    END IF;
+
+    -- The letter is due at the latest of three times. The first is the end of its delay.
+    v_delay_ends_at := CASE
+        WHEN v_is_manual THEN NULL
+        -- No worker has the handler yet. recovery/missing_handlers.py saves a time once one does.
+        WHEN p_letter.awaits_handler AND v_saved_check IS NULL THEN NULL
+        -- The caller does not trust the saved time, or there is none.
+        WHEN p_reschedule OR v_saved_check IS NULL
+            THEN deadletters_get_due_at(p_letter.id, p_letter.delay_starts_at, p_letter.first_delay_seconds, v_doublings)
+        -- The saved time is the gate deadline, so the delay has ended. due_since stands in for its end.
+        WHEN deadletters_has_joined_gate(v_saved_check, p_letter.due_since) THEN p_letter.due_since
+        -- Any other saved time counts as the end of the delay, even a poll or a postponement. See the table at the top.
+        ELSE v_saved_check END;
+    -- The second is the end of the first delay, if a policy has just changed. The saved time may be too early for that policy.
+    IF p_letter.is_automatic AND p_letter.is_policy_pending THEN
         v_first_delay_ends_at := p_letter.delay_starts_at + p_letter.first_delay_seconds * interval '1 second';
     END IF;
-    IF p_letter.is_automatic AND p_letter.is_imported THEN  -- Finding the task's ETA can read the payload, so avoid it otherwise.
+    -- The third is the ETA of an imported task. Finding it can read the payload, so other letters skip this query.
+    IF p_letter.is_automatic AND p_letter.is_imported THEN
         SELECT deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, p_now) INTO v_eta
           FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter.id;
     END IF;
-
     -- greatest() ignores NULL, so due_at is NULL only if all three times are.
     v_schedule.due_at := greatest(v_delay_ends_at, v_eta, v_first_delay_ends_at);
     v_schedule.is_due := v_schedule.due_at <= p_now;
+
     v_schedule.sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
-    v_schedule.is_out_of_time := p_letter.due_since IS NOT NULL AND p_gate.is_paused IS NOT TRUE AND NOT p_letter.is_paused
+
+    -- MAX_WAIT counts from due_since. It cannot run out during a pause, and starts again after a pause or an interruption.
+    v_deadline := greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
+    v_is_paused := (p_gate.is_paused IS TRUE) OR p_letter.is_paused;
+    v_schedule.is_out_of_time := p_letter.due_since IS NOT NULL AND NOT v_is_paused
         AND greatest(v_schedule.due_at, p_now) >= v_deadline;
-    -- Another system can insert a letter without a time. That does not matter if the letter is about to get one.
-    v_schedule.is_unscheduled := p_letter.next_recovery_at IS NULL
-        AND NOT (p_reschedule OR p_is_saving OR p_letter.is_simulated OR p_letter.is_policy_pending);
+
+    -- Another system can insert a letter without a time, and the scheduler never finds such a letter. Step 3c therefore calls
+    -- it 'manual', unless it is about to get a time.
+    v_will_get_time := p_is_saving      -- This call saves a time.
+        OR p_reschedule                 -- The caller has asked for a new time.
+        OR p_letter.is_policy_pending   -- The job that applies a changed policy will save a time.
+        OR p_letter.is_simulated;       -- Saving the simulated policies would start that job.
+    v_schedule.is_unscheduled := v_saved_check IS NULL AND NOT v_will_get_time;
     RETURN v_schedule;
 END $$;
 
@@ -352,38 +381,54 @@ CREATE FUNCTION deadletters_depends_on_gate(p_decision text, p_is_due boolean) R
     SELECT p_decision IN ('stream_blocked', 'duplicate', 'run_paused') OR (p_decision = 'scheduled' AND p_is_due)
 $$;
 
--- Step 4: returns when the scheduler checks a letter next, or NULL if automation has not scheduled it.
+-- Step 4: returns the new next_recovery_at: when the scheduler checks a letter next, or NULL for never. The first case that
+-- applies wins. The table at the top of this file summarises them.
 CREATE FUNCTION deadletters_get_next_check(
     p_letter deadletters_step_letter, p_run deadletters_step_run, p_gate deadletters_step_gate,
     p_schedule deadletters_step_schedule, p_decision text, p_now timestamptz, p_policies jsonb
 ) RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_due_at timestamptz := p_schedule.due_at;
+    v_saved_check timestamptz := p_letter.next_recovery_at;
+    v_has_sends_left boolean := p_schedule.sends_left > 0;
     v_is_held_or_given_up boolean := p_letter.restriction IN ('given_up', 'held') OR p_letter.hold_reason IS NOT NULL;
     -- An operator has chosen "Retry now", and the scheduler has yet to start the run.
     v_is_requested boolean := p_decision = 'in_run' AND p_run.run_id IS NULL;
-    v_check_at timestamptz := CASE
-        -- The scheduler checks only open letters.
+    v_check_at timestamptz;
+BEGIN
+    v_check_at := CASE
+        -- Never: the scheduler checks only open letters.
         WHEN NOT p_letter.is_waiting OR v_is_held_or_given_up THEN NULL
-        -- The scheduler has to find the letter in order to start its run.
-        WHEN v_is_requested THEN coalesce(p_letter.next_recovery_at, p_now)
-        -- The letter needs another check once it is grouped, even if it has no due time yet. A letter that awaits a
-        -- handler is excluded, because step 2 would take any saved time to mean that this wait is over.
-        WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, p_letter.next_recovery_at, p_now)
-        -- No policy has a time for the letter, and no operator has chosen "Retry now".
+
+        -- At the saved time, or else now: the scheduler has to find the letter in order to start its run.
+        WHEN v_is_requested THEN coalesce(v_saved_check, p_now)
+
+        -- When due, or else at the saved time, or else now: the letter needs another check once it is grouped. A letter that
+        -- awaits a handler is excluded, because step 2 would take any saved time to mean that the handler exists.
+        WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, v_saved_check, p_now)
+
+        -- Never: no policy has a time for the letter, and no operator has chosen "Retry now".
         WHEN v_due_at IS NULL AND p_letter.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
-        -- The letter is in an operator's or a deploy's run. That run does not report skipping it, so the scheduler polls.
+
+        -- In 10 minutes, or when the policy would send the letter if that is later: the letter is in an operator's or a
+        -- deploy's run. That run does not report skipping it, so the scheduler polls.
         WHEN p_run.run_id IS NOT NULL
-            THEN greatest(CASE WHEN p_schedule.sends_left > 0 THEN v_due_at END, p_now + interval '10 minutes')
-        -- A warning makes the letter wait, and its policy may send it once the warning has timed out.
-        WHEN p_decision = 'in_flight' AND p_schedule.sends_left > 0 AND v_due_at IS NOT NULL
+            THEN greatest(p_now + interval '10 minutes', CASE WHEN v_has_sends_left THEN v_due_at END)
+
+        -- After the letter's warnings have timed out, if its policy may then send it.
+        WHEN p_decision = 'in_flight' AND v_has_sends_left AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
-        -- The letter has joined the gate, so the scheduler only has to enforce MAX_WAIT.
+
+        -- At the gate deadline: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
             THEN coalesce(deadletters_get_gate_deadline(p_letter.due_since), v_due_at)
-        -- The letter can join the gate when it is due. With any other decision, it gets no further check.
-        WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at END;
-BEGIN
+
+        -- When due: the letter can then join the gate.
+        WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at
+
+        -- Never, for any other decision, such as 'exhausted'.
+        ELSE NULL END;
+
     -- A constraint rejects later times, so one letter with a bad timestamp would otherwise fail every scan.
     RETURN CASE WHEN v_check_at IS NOT NULL THEN least(v_check_at, '9998-12-31 00:00+00') END;
 END $$;
@@ -394,6 +439,7 @@ RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_ends_at timestamptz := (SELECT max(w.waits_until) FROM deadletters_get_warnings(p_letter, p_now) w);
 BEGIN
+    -- Ask what will restrict the letter at v_ends_at. If a warning or a linked task still does, no row is left, which gives NULL.
     RETURN (SELECT greatest(v_ends_at, p_due_at) FROM deadletters_get_restriction(p_letter, v_ends_at, p_policies) later
              WHERE (later.restriction IN ('in_flight', 'has_warnings', 'linked_task')) IS NOT TRUE);
 END $$;
@@ -450,27 +496,58 @@ BEGIN
 END $$;
 
 -- Step 6b, when saving: returns the values that a letter's columns should have, or NULL if they have them already.
+-- For example, an open letter changes as follows. "-" means that the column keeps its value.
+--
+--     Decision                recovery_status     operator_disposition  held_by_group  hold_reason  due_since
+--     'scheduled'             -                   -                     -              -            -
+--     'manual'                -                   -                     -              -            NULL
+--     'held', by its group    HELD                HOLD_INDEFINITELY     the group      -            NULL
+--     'exhausted'             HELD                -                     -              'exhausted'  -
+--     'given_up'              PERMANENTLY_FAILED  -                     -              -            NULL
+--
+-- next_recovery_at always becomes p_next_check, the result of step 4.
 CREATE FUNCTION deadletters_get_changes(
     p_letter deadletters_step_letter, p_schedule deadletters_step_schedule, p_decision text, p_next_check timestamptz
 ) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    -- An unresolved letter has a copy of its group's hold.
-    v_held_by_group uuid := CASE WHEN p_letter.held_by_group IS NOT NULL OR p_letter.is_waiting
-                                      OR p_letter.recovery_status = {{RecoveryStatus.RECOVERING}} THEN p_letter.holding_group END;
-    v_disposition integer := CASE WHEN v_held_by_group IS NULL THEN p_letter.own_disposition
-                                  ELSE {{Disposition.HOLD_INDEFINITELY}} END;
-    -- A letter that an operator has just released or reopened stays open, even if it has no sends left.
-    v_is_exhausted boolean := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
-    v_hold_reason text := coalesce(p_letter.hold_reason, CASE WHEN v_is_exhausted THEN 'exhausted' END, p_letter.stored_hold_reason);
-    v_status integer := CASE
+    v_held_by_group uuid;
+    v_disposition integer := p_letter.own_disposition;
+    v_hold_reason text := p_letter.stored_hold_reason;
+    v_due_since timestamptz := p_letter.due_since;
+    v_is_exhausted boolean;
+    v_status integer;
+BEGIN
+    -- 1. Copy the group's hold to an open, held or recovering letter, or update an existing copy. holding_group is NULL if no
+    --    group's hold applies. That removes the copy, and the letter gets its own disposition back.
+    IF p_letter.is_waiting OR p_letter.recovery_status = {{RecoveryStatus.RECOVERING}} OR p_letter.held_by_group IS NOT NULL THEN
+        v_held_by_group := p_letter.holding_group;
+    END IF;
+    IF v_held_by_group IS NOT NULL THEN
+        v_disposition := {{Disposition.HOLD_INDEFINITELY}};
+    END IF;
+
+    -- 2. Choose the hold reason. The system holds an exhausted letter. However, a letter that an operator has just released
+    --    or reopened stays open if it only lacks sends.
+    v_is_exhausted := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
+    IF p_letter.hold_reason IS NOT NULL THEN  -- The system already holds the letter.
+        v_hold_reason := p_letter.hold_reason;
+    ELSIF v_is_exhausted THEN
+        v_hold_reason := 'exhausted';
+    END IF;
+
+    -- 3. Choose the status. Only that of an open or held letter can change.
+    v_status := CASE
         WHEN NOT p_letter.is_waiting THEN p_letter.recovery_status
         WHEN p_decision = 'given_up' THEN {{RecoveryStatus.PERMANENTLY_FAILED}}
-        WHEN p_letter.restriction = 'held' OR p_letter.hold_reason IS NOT NULL OR v_is_exhausted THEN {{RecoveryStatus.HELD}}
+        WHEN p_letter.restriction = 'held' THEN {{RecoveryStatus.HELD}}  -- By an operator.
+        WHEN p_letter.hold_reason IS NOT NULL OR v_is_exhausted THEN {{RecoveryStatus.HELD}}  -- By the system.
         ELSE {{RecoveryStatus.PENDING}} END;
-    -- MAX_WAIT starts again once an operator has stopped automation.
-    v_due_since timestamptz := CASE WHEN p_decision IN ('manual', 'held', 'given_up', 'linked_task', 'has_warnings') THEN NULL
-                                    ELSE p_letter.due_since END;
-BEGIN
+
+    -- 4. These decisions leave the letter to an operator. MAX_WAIT starts again if automation takes it over later.
+    IF p_decision IN ('manual', 'held', 'given_up', 'linked_task', 'has_warnings') THEN
+        v_due_since := NULL;
+    END IF;
+
     IF (v_status, v_disposition, v_hold_reason, v_held_by_group, p_next_check, v_due_since) IS NOT DISTINCT FROM (
         p_letter.recovery_status, p_letter.operator_disposition, p_letter.stored_hold_reason, p_letter.held_by_group,
         p_letter.next_recovery_at, p_letter.due_since) THEN

@@ -1,5 +1,11 @@
 -- Choose a letter's policy, and compute its delays. These functions take no locks.
 --
+-- A policy selects letters by source, message type, cause and error. An empty selector matches any value, except for the cause
+-- (see deadletters_choose_policy). The first matching policy applies, and the default policies come last. Its mode is:
+--     'manual':  the policy leaves the letter to an operator.
+--     'recover': the letter is sent automatically.
+--     'repeat':  the letter is sent automatically, even if its task may already have done its work.
+--
 -- p_facts: the columns of a letter by which its policy is chosen, as a JSON object. See deadletters_get_facts.
 -- p_policies: for a simulation, a JSON array of rows to use instead of those in deadletters_recovery_policies.
 --
@@ -16,8 +22,10 @@ $$;
 -- Returns true if a message type matches a policy's pattern, in which only * is special. '' matches every type.
 CREATE FUNCTION deadletters_matches_type(p_type text, p_pattern text) RETURNS boolean
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT p_pattern = '' OR starts_with(p_type, split_part(p_pattern, '*', 1))  -- Rejects most patterns cheaply.
-           AND p_type LIKE replace(replace(replace(replace(p_pattern, '\', '\\'), '%', '\%'), '_', '\_'), '*', '%')
+    SELECT p_pattern = ''
+           OR (starts_with(p_type, split_part(p_pattern, '*', 1))  -- Rejects most patterns cheaply.
+               -- Escape the special characters of LIKE, then turn * into %.
+               AND p_type LIKE replace(replace(replace(replace(p_pattern, '\', '\\'), '%', '\%'), '_', '\_'), '*', '%'))
 $$;
 
 -- Returns true if a letter's source is the one that a policy names. '' matches every source. A message that was
@@ -49,6 +57,7 @@ $$;
 --
 -- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it selects.
 -- The default policies do not match the failure of a handler that must run at most once.
+-- The *ordinary* causes are 'attempts_exhausted' and 'imported'. Letters with another cause would fail again, or crash a worker.
 --
 -- retries_after_deploy: the policy has that option, and the option applies to this source and cause.
 -- awaits_error: the letter's error has yet to be parsed, and it decides whether this policy matches.
@@ -62,7 +71,7 @@ RETURNS TABLE (
      CROSS JOIN LATERAL (SELECT deadletters_get_cause(l.cause, l.failure_reason, l.source_reason) AS cause OFFSET 0) failure
      CROSS JOIN LATERAL (
            SELECT p.id, p.mode, p.is_default, p.max_recoveries, p.first_delay_seconds,
-                  -- The option covers an unusual cause, or a connector's source, only if the policy names it.
+                  -- Unless the policy names them, the option covers only the ordinary causes and the built-in queues.
                   p.retries_after_deploy
                       AND (p.cause <> '' OR failure.cause IN ({{ordinary_causes}}))
                       AND (p.source <> '' OR l.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events'))
@@ -70,13 +79,14 @@ RETURNS TABLE (
                   error.matches IS NULL AS awaits_error
              FROM deadletters_get_policies(p_policies) p
             CROSS JOIN LATERAL (
-                  -- The result is NULL if it depends on an error class or code that has yet to be parsed.
+                  -- Whether the policy matches the error. NULL if that depends on a class or code that has yet to be parsed.
                   SELECT (p.mode = 'repeat' AND (l.source_reason IN ({{lost_worker_reasons}})) IS TRUE)
-                         OR (p.error_class IN ('', l.error_class) AND p.error_code IN ('', l.error_code)
+                         OR (p.error_class IN ('', l.error_class)
+                             AND p.error_code IN ('', l.error_code)
                              AND (p.failure_reason IS NULL OR p.failure_reason = l.failure_reason) IS TRUE) AS matches) error
             -- A policy without a cause matches the ordinary causes, or every cause if the policy is manual.
             WHERE (p.cause = failure.cause OR (p.cause = '' AND (p.mode = 'manual' OR failure.cause IN ({{ordinary_causes}}))))
-              AND error.matches IS NOT FALSE
+              AND error.matches IS NOT FALSE  -- A policy that may match is returned too, with awaits_error.
               AND (NOT p.is_default OR l.source_reason IS DISTINCT FROM {{runs_once}})
               AND deadletters_matches_source(l.source_table, p.source) AND deadletters_matches_type(l.message_type, p.message_type)
             ORDER BY p.is_default, p.position, p.id
@@ -85,45 +95,67 @@ $$;
 
 -- Returns one row with the policy for a failure. Its columns are NULL or false if none matches, or if awaits_error is true.
 --
--- awaits_handler: the letter had no handler, and is sent once there is one. A manual policy that an operator has added
---     prevents that.
+-- awaits_handler: the letter had no handler, and is sent once there is one. This is the behaviour if no policy, or only a
+--     manual default policy, matches. Any other policy replaces it.
 -- max_recoveries, first_delay_seconds: NULL if only an operator or a deploy sends the letter.
 CREATE FUNCTION deadletters_evaluate_policy(p_facts jsonb, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
     policy_id bigint, mode text, is_automatic boolean, awaits_handler boolean, max_recoveries integer,
     first_delay_seconds integer, retries_after_deploy boolean, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
-    SELECT CASE WHEN NOT p.awaits_error THEN p.policy_id END, CASE WHEN NOT p.awaits_error THEN p.mode END,
-           sends.is_automatic, sends.awaits_handler,
-           CASE WHEN sends.is_automatic THEN p.max_recoveries WHEN sends.awaits_handler THEN {{max_handler_recoveries}} END,
-           CASE WHEN sends.is_automatic THEN p.first_delay_seconds WHEN sends.awaits_handler THEN 0 END,
-           (p.retries_after_deploy AND NOT p.awaits_error) IS TRUE, p.awaits_error IS TRUE
+    SELECT CASE WHEN NOT p.awaits_error THEN p.policy_id END AS policy_id,
+           CASE WHEN NOT p.awaits_error THEN p.mode END AS mode,
+           sends.is_automatic,
+           sends.awaits_handler,
+           CASE WHEN sends.is_automatic THEN p.max_recoveries
+                WHEN sends.awaits_handler THEN {{max_handler_recoveries}} END AS max_recoveries,
+           CASE WHEN sends.is_automatic THEN p.first_delay_seconds
+                WHEN sends.awaits_handler THEN 0 END AS first_delay_seconds,
+           (p.retries_after_deploy AND NOT p.awaits_error) IS TRUE AS retries_after_deploy,
+           p.awaits_error IS TRUE AS awaits_error
       FROM (SELECT p_facts AS facts OFFSET 0) letter
+      -- If no policy matches, every column of p is NULL. "IS TRUE" turns that into false.
       LEFT JOIN deadletters_choose_policy(letter.facts, p_policies) p ON true
      CROSS JOIN LATERAL (
            SELECT (p.mode <> 'manual' AND NOT p.awaits_error) IS TRUE AS is_automatic,
                   (letter.facts ->> 'cause' = 'no_handler') IS TRUE
-                      AND (p.mode = 'manual' AND p.is_default) IS NOT FALSE AS awaits_handler) sends
+                      AND (p.mode IS NULL  -- No policy matches.
+                           OR (p.mode = 'manual' AND p.is_default)) AS awaits_handler) sends
 $$;
 
--- Returns the names of a letter's linked tasks that have no automatic policy. The name '*' stands for any task, so it
--- is returned unless the type of every policy is recovered automatically too. See connectors/celery/task_messages.py.
+-- Returns the names of a letter's linked tasks that have no automatic policy. A *linked task* is one that the letter's task
+-- starts, such as the next step of a chain. To find its policy, the query asks: if this letter had that task's name and no
+-- error, which policy would match?
+--
+-- The name '*' (UNKNOWN_TASK in client/messaging/messages.py) could be any task, so it is returned if any task might be manual.
+-- Task names cannot be listed, but a pattern matches itself, so each policy's pattern serves as a sample name. For example,
+-- with a manual policy for 'billing.*' followed by an automatic one for '*':
+--
+--     Linked task     Names that are tried    Result
+--     'mail.send'     'mail.send'             Not returned.
+--     'billing.pay'   'billing.pay'           Returned.
+--     '*'             '*', 'billing.*'        Returned, because the name 'billing.*' gets the manual policy.
 --
 -- p_needs_repeat: only a policy with the mode 'repeat' counts as automatic.
 CREATE FUNCTION deadletters_get_manual_links(p_letter uuid, p_policies jsonb DEFAULT NULL, p_needs_repeat boolean DEFAULT false)
 RETURNS text[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT DISTINCT link ->> 0
-          FROM wh_dead_letters l, jsonb_array_elements(l.origin -> 'linked_tasks') link,
+        SELECT DISTINCT link ->> 0  -- A link is an array that starts with the task's name.
+          FROM wh_dead_letters l,
+               jsonb_array_elements(l.origin -> 'linked_tasks') link,
+               -- The names to try: the link's own and, for '*', the pattern of every policy.
                LATERAL (SELECT link ->> 0
                         UNION ALL
-                        SELECT p.message_type FROM deadletters_get_policies(p_policies) p WHERE link ->> 0 = '*') t(name),
+                        SELECT p.message_type FROM deadletters_get_policies(p_policies) p WHERE link ->> 0 = '*') tried(name),
                deadletters_get_facts(l) AS own(facts),
-               -- A linked task has raised no error, like one whose worker died.
+               -- A linked task has raised no error. 'worker_died' is how a failure without an error is described to
+               -- deadletters_choose_policy. The source and the cause remain those of the letter.
                LATERAL (SELECT own.facts || jsonb_build_object(
-                   'message_type', t.name, 'source_reason', 'worker_died', 'error_class', '', 'error_code', '')) linked(facts)
-         WHERE l.dead_letter_id = p_letter AND NOT EXISTS (
+                   'message_type', tried.name, 'source_reason', 'worker_died', 'error_class', '', 'error_code', '')) linked(facts)
+         WHERE l.dead_letter_id = p_letter
+           -- No automatic policy applies to this name.
+           AND NOT EXISTS (
                SELECT FROM deadletters_choose_policy(linked.facts, p_policies) p
                 WHERE p.max_recoveries > 0 AND (p.mode = 'repeat' OR (p.mode = 'recover' AND NOT p_needs_repeat)))
          ORDER BY 1);
@@ -137,7 +169,7 @@ BEGIN
     RETURN EXISTS (
         SELECT FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l), p_policies) p
          WHERE l.dead_letter_id = p_letter AND p.mode = 'repeat' AND l.source_reason IS DISTINCT FROM 'task_revoked'
-           AND deadletters_get_manual_links(p_letter, p_policies, true) = '{}');
+           AND deadletters_get_manual_links(p_letter, p_policies, p_needs_repeat => true) = '{}');
 END $$;
 
 -- Returns when a letter is due after p_sends sends. This is exponential backoff with jitter: the delay doubles with each
@@ -149,6 +181,7 @@ RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT p_failed_at + interval '1 second' * greatest(
                p_first_delay_seconds,
                least(p_first_delay_seconds * 2::float8 ^ least(p_sends, 60), {{max_delay_seconds}})
+               -- Read the id's last 8 hex digits as a number below 2^32. Dividing it by 2^33 gives 0 to 0.5.
                * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33))
 $$;
 
@@ -179,13 +212,18 @@ CREATE FUNCTION deadletters_get_inherited_count(p_source text, p_digest text, p_
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
     RETURN (
-        SELECT coalesce(max(l.recovery_attempts), 0)
+        SELECT coalesce(max(earlier.recovery_attempts), 0)
           FROM (SELECT * FROM wh_dead_letters l
                  WHERE l.origin ->> 'digest' = p_digest AND l.source_table = p_source
                    AND l.recovery_attempts > 0 AND l.origin IS NOT NULL
-                 ORDER BY l.first_dead_lettered_at DESC LIMIT 100) l
-         WHERE l.last_recovery_at > p_now - {{max_wait}}
-           AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND deadletters_find_unsent(ARRAY[l.dead_letter_id]) = '{}'
-                OR l.recovery_status <> {{RecoveryStatus.RECOVERED}} AND EXISTS (
-                   SELECT FROM deadletters_get_latest_token(l.dead_letter_id) t WHERE deadletters_awaits_outcome(t))));
+                 ORDER BY l.first_dead_lettered_at DESC LIMIT 100) earlier
+         WHERE earlier.last_recovery_at > p_now - {{max_wait}}
+           AND (
+               -- The letter is recovering, and its message may have left the queue: it is not known to be unsent.
+               (earlier.recovery_status = {{RecoveryStatus.RECOVERING}}
+                AND deadletters_find_unsent(ARRAY[earlier.dead_letter_id]) = '{}')
+               -- Or the letter is not recovered, and its latest recovery was sent but has no outcome.
+               OR (earlier.recovery_status <> {{RecoveryStatus.RECOVERED}}
+                   AND EXISTS (SELECT FROM deadletters_get_latest_token(earlier.dead_letter_id) t
+                                WHERE deadletters_awaits_outcome(t)))));
 END $$;

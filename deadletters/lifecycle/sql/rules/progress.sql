@@ -1,4 +1,7 @@
 -- What a recovery is doing, and when it is due. Every deadline of a recovery counts from that time.
+--
+-- A *token* (deadletters_recovery_tokens) records one recovery of a letter. A *receipt* is a consumer's report that the recovery
+-- has succeeded. An *item* is a letter's row in a run. An *ETA* is the time before which Celery does not run a task.
 
 -- Returns the ETA in a Celery message of protocol 1 or 2, if it is valid and after p_now. A time without a zone is UTC.
 -- The ETA of a retry is only its backoff, which a recovery resets. See common/typed_json.py for $pairs.
@@ -9,18 +12,22 @@ DECLARE
     v_text text;
     v_eta timestamptz;
 BEGIN
+    -- The headers may be stored as a list of [name, value] pairs. Turn the three that matter back into an object.
     IF jsonb_typeof(v_fields -> '$pairs') = 'array' THEN
         SELECT jsonb_object_agg(pair ->> 0, pair -> 1) INTO v_fields
           FROM jsonb_array_elements(v_fields -> '$pairs') AS pair WHERE pair ->> 0 IN ('task', 'eta', 'retries');
     END IF;
+    -- Protocol 2 has these fields in the headers. If neither is there, this is protocol 1, which has them in the body.
     IF (v_fields ?| '{task, eta}') IS NOT TRUE THEN
         v_fields := p_envelope -> 'event_data';
     END IF;
     v_text := coalesce(v_fields ->> 'eta', p_metadata #>> '{properties, deadletters, eta}');
+    -- Ignore an ETA that does not start with a date in the years 2000 to 8999, and the ETA of a retry.
     IF v_text IS NULL OR v_text !~ '^[2-8]\d{3}-\d\d-\d\d' OR v_fields ->> 'retries' <> '0' THEN
         RETURN NULL;
     END IF;
     BEGIN
+        -- After the 10 characters of the date, Z, + or - starts a time zone.
         v_eta := CASE WHEN substr(v_text, 11) ~ '[Z+-]' THEN v_text::timestamptz ELSE v_text::timestamp AT TIME ZONE 'UTC' END;
     EXCEPTION WHEN data_exception THEN
         RETURN NULL;
@@ -28,7 +35,8 @@ BEGIN
     IF v_eta <= p_now THEN
         RETURN NULL;
     END IF;
-    -- The ETA no longer applies once a person has had the task run before it.
+    -- The ETA no longer applies once a person has had the task run before it. The sign of that is an earlier recovery
+    -- that had a due time, and has failed, succeeded or been retried.
     PERFORM FROM deadletters_recovery_tokens t
       WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;
     RETURN CASE WHEN NOT FOUND THEN v_eta END;
@@ -36,6 +44,9 @@ END $$;
 
 -- Returns the time after p_now for which the sender has scheduled a letter's task, or NULL. PostgreSQL inlines it, which
 -- saves a call for most letters.
+--
+-- The JSON path selects the messages that may have an ETA: those whose eta header is not null, and those without that header
+-- that either have no task header (protocol 1, or headers stored as $pairs) or have an ETA in their properties.
 CREATE FUNCTION deadletters_get_eta(p_letter uuid, p_metadata jsonb, p_origin jsonb, p_envelope jsonb, p_now timestamptz)
 RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN p_origin ->> 'message_format' = 'celery' AND p_metadata @? '$ ? (
@@ -90,17 +101,23 @@ DECLARE
 BEGIN
     SELECT * INTO v_token FROM deadletters_get_latest_token(p_letter);
     SELECT * INTO v_message FROM deadletters_queued_message(p_letter) LIMIT 1;
+    -- The consumer has reported a failed attempt, and will try again.
     IF v_token.retry_error IS NOT NULL THEN
         RETURN QUERY SELECT 'retrying', v_token.due_at, v_token.retry_error;
+    -- The message waits for its ETA.
     ELSIF v_token.due_at > p_now THEN
         RETURN QUERY SELECT 'queued', v_token.due_at, NULL;
+    -- An attempt to handle or publish the message in our own queue has failed.
     ELSIF v_message.error IS NOT NULL AND v_token.sent_at IS NULL THEN
         RETURN QUERY SELECT 'retrying', v_message.scheduled_for, v_message.error;
+    -- The message is no longer idle in our queue, or it has been published.
     ELSIF v_message.is_idle IS NOT TRUE OR v_token.sent_at IS NOT NULL THEN
         RETURN QUERY SELECT 'sent', deadletters_get_receipt_deadline(l, {{outcome_timeout}}), NULL
                        FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter;
+    -- The message has been tried, and postponed without an error.
     ELSIF v_message.attempts > 0 AND v_message.scheduled_for > p_now THEN
         RETURN QUERY SELECT 'queued', v_message.scheduled_for, NULL;
+    -- The message waits for its turn.
     ELSE
         RETURN QUERY SELECT 'queued', NULL::timestamptz, NULL;
     END IF;
@@ -156,19 +173,23 @@ BEGIN
         SELECT r.token_id, least(r.due_at, date_trunc('day', p_now) + {{max_retry_delay}}) AS due_at, r.error, r.awaits_receipt
           FROM jsonb_to_recordset(p_retries) AS r(token_id bigint, due_at timestamptz, error text, awaits_receipt boolean)
     LOOP
+        -- 1. Save the report on the token, unless that has a report that is due later. The error breaks a tie.
         UPDATE deadletters_recovery_tokens t
            SET due_at = v_retry.due_at, retry_error = v_retry.error, sent_at = coalesce(t.sent_at, p_now)
          WHERE t.id = v_retry.token_id AND (t.retry_error IS NULL OR (v_retry.due_at, v_retry.error) > (t.due_at, t.retry_error))
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT (FOUND AND v_retry.awaits_receipt AND deadletters_awaits_outcome(v_token));
 
+        -- 2. Continue this recovery if the letter is recovering or has timed out, has not failed or been edited since, and has
+        --    no later recovery.
         UPDATE wh_dead_letters l SET cycle = v_token.cycle, redelivered_at = coalesce(l.redelivered_at, v_token.sent_at)
          WHERE l.dead_letter_id = v_token.dead_letter_id
            AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} OR l.hold_reason = 'no_outcome') IS TRUE
            AND (l.occurrence_count, l.edited_version) IS NOT DISTINCT FROM (v_token.occurrence_number, v_token.edited_version)
            AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
         IF NOT FOUND THEN
-            -- A later recovery was started because this one seemed to be lost.
+            -- A later recovery may have been started because this one seemed to be lost. Cancel it, unless an operator has
+            -- reopened the letter since this token was issued.
             PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
                 SELECT l.dead_letter_id FROM wh_dead_letters l
                  WHERE l.dead_letter_id = v_token.dead_letter_id
@@ -176,12 +197,15 @@ BEGIN
             PERFORM deadletters_apply_policies(ARRAY[v_token.dead_letter_id], p_now);  -- It may have gained a warning.
             CONTINUE;
         END IF;
+
+        -- 3. The recovery is under way, so clear any refusal or outcome that has been recorded for it.
         PERFORM deadletters_apply_event(ARRAY[v_token.dead_letter_id], 'retry', p_now);
         UPDATE deadletters_recovery_tokens SET refusal_code = NULL, refusal_text = NULL
          WHERE id = v_token.id AND refusal_code IS NOT NULL;
         UPDATE deadletters_occurrences o SET outcome = NULL, recovery_ended_at = NULL
          WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number AND o.outcome IS NOT NULL;
 
+        -- 4. If the recovery belongs to a run, that run now waits for the next attempt.
         UPDATE deadletters_recovery_items i
            SET deadline_at = greatest(v_token.due_at, i.sent_at) + deadletters_get_run_timeout(i.run_id)
          WHERE i.item_id = v_token.item_id AND i.deadline_at IS NOT NULL;

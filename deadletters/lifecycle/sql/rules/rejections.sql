@@ -18,6 +18,7 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
      WHERE s.queue = concat_ws(':', p_letter.source_table, p_letter.perspective_name)
        AND s.stream_id = p_letter.stream_id AND s.held_by <> p_letter.dead_letter_id
        AND blocker.recovery_status IS DISTINCT FROM {{RecoveryStatus.RECOVERING}}
+       -- If either position is unknown, the blocker counts as earlier.
        AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
 $$;
 
@@ -36,18 +37,22 @@ CREATE FUNCTION deadletters_get_manual_rejection(
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
-           -- The outer query finds the group only if it has a hold that the operator has not accepted, which is rare.
-           -- Only then does the inner query check whether that hold covers this letter.
-           WHEN (SELECT (SELECT r.holding_group IS NOT NULL
-                                -- A letter that has its own hold has no holding_group, so check the sources that the
-                                -- group's hold covers. NULL held_sources means all sources.
-                                OR r.own_disposition = {{Disposition.HOLD_INDEFINITELY}} AND (
-                                   SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
-                                    WHERE l.dead_letter_id = p_letter) IS NOT FALSE
-                           FROM deadletters_get_restriction(p_letter, p_now) r)
+           -- The group has a hold that the operator has not accepted, and that hold covers this letter. Such holds are rare,
+           -- so the queries are nested: the inner one runs only if the outer one finds the group.
+           WHEN (SELECT (
+                        -- Inner query: does the hold cover this letter?
+                        SELECT r.holding_group IS NOT NULL
+                               -- A letter with its own hold has no holding_group, so compare its source with held_sources.
+                               -- That is NULL if the hold covers all sources, hence "IS NOT FALSE".
+                               OR (r.own_disposition = {{Disposition.HOLD_INDEFINITELY}}
+                                   AND (SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
+                                         WHERE l.dead_letter_id = p_letter) IS NOT FALSE)
+                          FROM deadletters_get_restriction(p_letter, p_now) r)
+                   -- Outer query: is the group held, either since the confirmation or while held letters are excluded?
                    FROM deadletters_failure_groups g
                   WHERE g.group_id = p_group AND g.held_at IS NOT NULL
-                    AND (g.held_at > p_confirmed_at OR NOT p_include_held)) THEN 'held'
+                    AND (g.held_at > p_confirmed_at OR NOT p_include_held))
+               THEN 'held'
            WHEN p_has_changed THEN 'changed'
            -- The restriction is 'in_flight', 'has_warnings' or NULL. nullif drops 'has_warnings', which only requires
            -- an operator's acknowledgement, and does not reject the recovery here.
@@ -69,6 +74,7 @@ CREATE FUNCTION deadletters_get_rejection(
                l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
                OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held,
                deadletters_may_have_warnings(l) AS may_have_warnings,
+               -- A NULL p_cycle or p_row_version is not compared.
                l.cycle <> coalesce(p_cycle, l.cycle) OR l.row_version <> coalesce(p_row_version, l.row_version) AS has_changed,
                (SELECT f.group_id FROM deadletters_group_fingerprints f
                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) AS group_id

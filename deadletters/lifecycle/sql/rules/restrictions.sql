@@ -64,10 +64,11 @@ LANGUAGE sql STABLE AS $$
            SELECT CASE WHEN deadletters_may_have_warnings(l)
                        THEN deadletters_get_warning_restriction(
                             l.dead_letter_id, p_now,
+                            -- Only a stored warning can have the class 'repeat', so other letters skip this call.
                             l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
                   END AS restriction) by_warning
       LEFT JOIN LATERAL (
-           -- The hold of a user with limited permissions covers only the letters of their sources.
+           -- The hold of a user with limited permissions covers only the letters of their sources. NULL held_sources means all.
            SELECT g.group_id, g.muted_until, g.muted_sources,
                   CASE WHEN (l.source_table = ANY (g.held_sources)) IS NOT FALSE THEN g.held_at END AS held_at
              FROM deadletters_failure_groups g
@@ -106,6 +107,7 @@ BEGIN
         SELECT first.dead_letter_id
           FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
          CROSS JOIN LATERAL (
+               -- The stream's first open or held letter that no operator has removed from the queue.
                (SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
                  WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
                    AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
@@ -113,6 +115,7 @@ BEGIN
                    AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
                  ORDER BY 1, 2, 3 LIMIT 1)
                UNION ALL
+               -- The first open or held letter that blocks the stream, whatever its cause.
                (SELECT blocker.* FROM queues_stream_blocks b
                  CROSS JOIN LATERAL (
                        SELECT {{queue_position}}, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
@@ -126,12 +129,6 @@ BEGIN
 END $$;
 
 -- Returns whether a policy's recovery, or a retry on p_build, is still wanted. The order of a stream is not checked.
--- Both need a letter with no restriction other than 'exhausted'. In addition:
---
--- - A policy's recovery must be within max_recoveries, and the policy's run must not be paused. While a changed policy
---   has yet to reach every letter, the first delay must also have passed.
--- - For a retry on p_build, the policy must retry after a deploy, the letter must not be too old, and p_build must not
---   have been replaced.
 --
 -- p_build: NULL for a policy's recovery, which recovery_attempts already includes.
 -- p_scope: for a retry on p_build, the scope of its run. A letter can reach the scope's age limit while the run waits.
@@ -141,15 +138,26 @@ BEGIN
     RETURN EXISTS (
         SELECT FROM wh_dead_letters l, deadletters_get_restriction(p_letter, p_now) r,
                deadletters_evaluate_policy(deadletters_get_facts(l)) p
-         WHERE l.dead_letter_id = p_letter AND nullif(r.restriction, 'exhausted') IS NULL
-           AND CASE WHEN p_build IS NULL THEN l.recovery_attempts <= p.max_recoveries
-                         AND NOT EXISTS (SELECT FROM deadletters_get_gate(r.group_id, l.source_table) g WHERE g.is_paused) AND (
-                         greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
-                         + p.first_delay_seconds * interval '1 second' <= p_now
-                         OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))
-                    ELSE p.retries_after_deploy
-                         AND NOT deadletters_is_too_old(
-                             l.first_dead_lettered_at, (p_scope #>> '{build_retry,max_age_days}')::integer, p_now)
-                         AND NOT deadletters_is_replaced(
-                             p_build, CASE WHEN l.origin IS NULL THEN '' ELSE l.source_table END) END);
+         WHERE l.dead_letter_id = p_letter
+           AND nullif(r.restriction, 'exhausted') IS NULL  -- The letter has no restriction, or only 'exhausted'.
+           AND CASE
+               -- A policy's recovery.
+               WHEN p_build IS NULL THEN
+                   -- The recovery is within the limit. A manual letter has none, and fails this test.
+                   l.recovery_attempts <= p.max_recoveries
+                   -- The policy's run is not paused.
+                   AND NOT EXISTS (SELECT FROM deadletters_get_gate(r.group_id, l.source_table) g WHERE g.is_paused)
+                   -- The first delay has passed. This matters only while a changed policy has yet to reach every letter,
+                   -- which is the work of an update job without a group.
+                   AND (greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
+                            + p.first_delay_seconds * interval '1 second' <= p_now
+                        OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))
+               -- A retry on p_build.
+               ELSE
+                   p.retries_after_deploy
+                   AND NOT deadletters_is_too_old(
+                       l.first_dead_lettered_at, (p_scope #>> '{build_retry,max_age_days}')::integer, p_now)
+                   -- No other build has replaced p_build. The source '' stands for the built-in queues.
+                   AND NOT deadletters_is_replaced(p_build, CASE WHEN l.origin IS NULL THEN '' ELSE l.source_table END)
+               END);
 END $$;
