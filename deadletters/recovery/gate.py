@@ -5,9 +5,10 @@
 - While the gate is open, the dispatcher sends letters as in any other run, limited by `window`. It closes the gate
   again if too many fail, or if none are left to send (`should_close`).
 
-If a letter fails again, the scheduler adds it to the run again after its backoff (`add_letters`). Every waiting item is
-therefore already due. If the run skips a letter, it *returns the letter to the scheduler*, for which the letter is then
-due again. The item stays in the run, but no longer matches `NOT_RETURNED_TO_SCHEDULER`.
+A letter *joins* the gate when it is due and the scheduler adds it to the run (`add_letters`). Every waiting item is
+therefore already due. If the letter fails again, it joins again after its backoff. If the run skips the letter, the
+letter *leaves* the gate and is *returned to the scheduler*, which decides about it afresh. Its item stays in the run.
+The section "How waiting at the gate is stored", at the end, has the columns behind these terms.
 
 Unless a function says otherwise, its caller must have locked the run.
 """
@@ -65,10 +66,6 @@ MAX_BACKOFFS_ENDED = 5_000
 MAX_OTHER_OUTCOMES = 1_000
 """How many of the latest outcomes of all runs are searched for a success in the gate's group."""
 
-_IS_AT_GATE = Q(
-    Func("next_recovery_at", "due_since", function="deadletters_has_joined_gate", output_field=BooleanField())
-)
-"""Matches the letters that wait in a policy's run. Their `next_recovery_at` is the deadline that `add_letters` sets."""
 _IS_PERIODIC = Q(origin__contains={"is_periodic": True})
 """Matches the letters of tasks that beat has sent."""
 
@@ -167,29 +164,33 @@ def _will_be_added_again() -> Q:
 
 
 def _finish(run: RecoveryRun) -> bool:
-    """End a run that has nothing left to send. Return False if the run has to wait.
-
-    Its skipped letters first go back to the scheduler, one batch in each step.
-    """
+    """End a run that has nothing left to send, or prepare its end. Return False if the run has to wait."""
     if return_or_hold_letters(run):
-        return True
-    if run.items.filter(NOT_RETURNED_TO_SCHEDULER, state=ItemState.SKIPPED).exists():
-        return False  # A skipped letter could not be returned to the scheduler, because it is locked.
-    canaries_without_failure = _get_unconfirmed_canaries(run).filter(~_has_failed_as_new_letter())
-    if canaries_without_failure.exists() and not _have_canary_deadlines_passed(run):
-        return False  # If an unconfirmed canary comes back as a letter, this run must try it again.
-    if _awaits_duplicates(run):
+        return True  # The next step handles the next batch.
+    if _has_unreturned_letters(run) or _awaits_unconfirmed_canary(run) or _awaits_duplicates(run):
         return False
     store.end_run(run.pk, RunState.FINISHED)
     log.info("recovery_run_finished", run_id=str(run.pk))
     return True
 
 
+def _has_unreturned_letters(run: RecoveryRun) -> bool:
+    """Return True if a skipped letter has yet to be returned to the scheduler, as happens while it is locked."""
+    return run.items.filter(NOT_RETURNED_TO_SCHEDULER, state=ItemState.SKIPPED).exists()
+
+
+def _awaits_unconfirmed_canary(run: RecoveryRun) -> bool:
+    """Return True if an unconfirmed canary may still come back as a letter, which this run must then try again."""
+    canaries_without_failure = _get_unconfirmed_canaries(run).filter(~_has_failed_as_new_letter())
+    canaries_before_deadline = run.get_canaries().filter(deadline_at__gt=Now())
+    return canaries_without_failure.exists() and canaries_before_deadline.exists()
+
+
 def _awaits_duplicates(run: RecoveryRun) -> bool:
     """Return True if the run must stay active to close the duplicates of a periodic task that it has recovered.
 
-    Letters of periodic tasks that failed before that recovery was sent may still be in their first delay. When they
-    become due, this run closes the identical ones as duplicates, whereas a new run would send them.
+    For example, a task fails at 10:00 and at 10:04, and its policy first waits for 5 minutes. The run recovers the
+    first letter at 10:05. When the second is due at 10:09, this run closes it as a duplicate. A new run would send it.
     """
     periodic = DeadLetter.objects.filter(_IS_PERIODIC, pk=OuterRef("dead_letter_id"))
     recovered_items = run.items.filter(Exists(periodic), state=ItemState.RECOVERED)
@@ -197,15 +198,9 @@ def _awaits_duplicates(run: RecoveryRun) -> bool:
     if last_sent_at is None:
         return False
     not_yet_due = _select_group_letters(run).filter(_IS_PERIODIC, recovery_status=OPEN, due_since=None)
-    possible_duplicates = not_yet_due.filter(
-        first_dead_lettered_at__lte=last_sent_at, next_recovery_at__lte=last_sent_at + MAX_WAIT
-    )
-    return possible_duplicates.exists()
-
-
-def _have_canary_deadlines_passed(run: RecoveryRun) -> bool:
-    """Return True if no canary has a deadline in the future."""
-    return not run.get_canaries().filter(deadline_at__gt=Now()).exists()
+    possible_duplicates = not_yet_due.filter(first_dead_lettered_at__lte=last_sent_at)
+    wait_until = last_sent_at + MAX_WAIT  # A letter that is due even later does not keep the run active.
+    return possible_duplicates.filter(next_recovery_at__lte=wait_until).exists()
 
 
 def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
@@ -223,6 +218,7 @@ def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
 
 
 def _get_unconfirmed_canaries(run: RecoveryRun) -> QuerySet[RecoveryItem]:
+    """Return the canaries that were delivered to a consumer which does not report its successes."""
     return run.get_canaries().filter(state=ItemState.REDELIVERED)
 
 
@@ -290,7 +286,7 @@ def _open(run: RecoveryRun, now: datetime) -> None:
     """Open the gate, and end the backoff of the group's letters, so that they can join the run at once."""
     store.update_run(run.pk, waiting_since=None, next_canary_at=None, opened_at=now)
     sent_before = _select_group_letters(run).filter(recovery_attempts__gt=0, recovery_status=OPEN)
-    in_backoff = sent_before.filter(next_recovery_at__isnull=False).exclude(_IS_AT_GATE)
+    in_backoff = sent_before.filter(next_recovery_at__isnull=False).exclude(_is_at_gate())
     letter_ids = list(in_backoff.select_for_update(skip_locked=True).values_list("pk", flat=True)[:MAX_BACKOFFS_ENDED])
     apply_policies(letter_ids)  # The policies ignore a backoff that began before the run's new `opened_at`.
     decisions = decide(letter_ids, now=now)
@@ -307,23 +303,31 @@ def _open(run: RecoveryRun, now: datetime) -> None:
 
 
 def should_close(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
-    """Return True if an open gate must close, because too many letters have failed or none are left to send.
+    """Return True if an open gate must close, because too many letters have failed or none are left to send."""
+    if _has_too_many_failures(run, plan, counts):
+        return True
+    if not counts.in_flight:
+        return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
+    if counts.waiting:
+        return False  # Even an item that cannot be sent now may only be waiting for an item that is in flight.
+    # Everything has been sent, so the gate will close when the last outcome arrives, unless more letters join. After a
+    # failure it closes already, so a failed letter that joins again is sent as a canary, not through the open gate.
+    return counts.failed > 0
 
-    The stop rule is applied to the latest outcomes only. With the default plan, the gate closes if 10 of the last 50
-    have failed. Otherwise the successes of a long run would hide that the error has returned.
+
+def _has_too_many_failures(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Apply the plan's stop rule to the latest outcomes. By default, 10 failures among the last 50 are too many.
+
+    Earlier outcomes do not count, because the successes of a long run would hide that the error has returned.
     """
-    if plan.stop_failures and counts.failed >= plan.stop_failures:
-        outcomes = run.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=run.opened_at)
-        outcomes = outcomes.exclude(state__in=[ItemState.WAITING, ItemState.SENT, ItemState.SKIPPED])
-        sample_size = round(plan.stop_failures / plan.stop_share)
-        latest_states = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:sample_size])
-        failures = [state for state in latest_states if state in (*FAILED, ItemState.TIMED_OUT)]
-        if len(failures) >= plan.stop_failures:
-            return True
-    if counts.in_flight:
-        # Stay open for any waiting item, because it may only be waiting for an item that is in flight.
-        return not counts.waiting and counts.failed > 0
-    return not store.get_sendable_items(run, plan).filter(store.IS_FIRST_IN_STREAM).exists()
+    if not plan.stop_failures or counts.failed < plan.stop_failures:
+        return False
+    outcomes = run.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=run.opened_at)
+    outcomes = outcomes.exclude(state__in=[ItemState.WAITING, ItemState.SENT, ItemState.SKIPPED])
+    sample_size = round(plan.stop_failures / plan.stop_share)
+    latest_states = list(outcomes.order_by("-sent_at").values_list("state", flat=True)[:sample_size])
+    failures = [state for state in latest_states if state in (*FAILED, ItemState.TIMED_OUT)]
+    return len(failures) >= plan.stop_failures
 
 
 def close(run: RecoveryRun, counts: ItemCounts) -> None:
@@ -337,23 +341,11 @@ def close(run: RecoveryRun, counts: ItemCounts) -> None:
 
 
 def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> None:
-    """Add locked letters that are due to their policy's run, as waiting items.
-
-    A letter may wait for `MAX_WAIT` from its `due_since`. Its `next_recovery_at` becomes the end of that time, when the
-    scheduler holds the letter if it is still waiting. `MAX_WAIT` starts again after the run or the source has been
-    paused, or the schedule disabled.
-    """
+    """Add locked letters that are due to their policy's run, as waiting items."""
     sends_left = {letter_id: decision.sends_left or 0 for letter_id, decision in decisions.items()}
     snapshot.add_letters(run, sends_left)
-    now = database_now()
-    interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
-    resumed_at = get_resume_time(run.only_source)
-    due_since = Greatest(  # PostgreSQL's GREATEST ignores NULL.
-        Coalesce("due_since", Value(now)), Value(interrupted_at, DateTimeField()), Value(resumed_at, DateTimeField())
-    )
     letters = DeadLetter.objects.filter(pk__in=decisions)
-    deadline = Func(due_since, function="deadletters_get_gate_deadline")
-    letters.update(due_since=due_since, next_recovery_at=deadline)
+    _join_gate(run, letters)
     if letters.filter(_IS_PERIODIC).exists():
         duplicates.skip_older_periodic(run)
     wake_dispatcher()
@@ -402,17 +394,56 @@ def _return_to_scheduler(items: QuerySet[RecoveryItem]) -> int:
     item_id_by_letter = dict(batch)
     if not item_id_by_letter:
         return 0
-    at_gate = DeadLetter.objects.filter(_IS_AT_GATE, pk__in=item_id_by_letter)
-    locked_ids = list(at_gate.select_for_update(skip_locked=True).values_list("pk", flat=True))
-    DeadLetter.objects.filter(pk__in=locked_ids).update(next_recovery_at=F("due_since"))
-    # This queries `at_gate` again. The letters that still match are those that could not be locked.
-    remaining_ids = set(at_gate.values_list("pk", flat=True))
-    returned_ids = item_id_by_letter.keys() - remaining_ids
-    item_ids = [item_id_by_letter[letter_id] for letter_id in returned_ids]
-    return RecoveryItem.objects.filter(pk__in=item_ids).update(sends_left=None)  # See `NOT_RETURNED_TO_SCHEDULER`.
+    returned_letter_ids = _leave_gate(set(item_id_by_letter))
+    return _mark_returned([item_id_by_letter[letter_id] for letter_id in returned_letter_ids])
 
 
 def _record(run: RecoveryRun, action: str, **values: object) -> None:
     """Write a change of the gate to both the audit log and the application log."""
     record(actor=ACTOR, action=action, run_id=run.pk, group_id=run.group_id, after=values or None)
     log.info(action, run_id=str(run.pk), **values)
+
+
+# How waiting at the gate is stored
+#
+# A letter has no column that says so. The state follows from `next_recovery_at`, the time at which the scheduler checks
+# the letter next:
+#
+#                   letter.next_recovery_at    item.sends_left
+#     at the gate   due_since + MAX_WAIT       a number
+#     returned      due_since                  NULL
+
+
+def _is_at_gate() -> Q:
+    """Match the letters that have joined a gate and have not left it."""
+    return Q(Func("next_recovery_at", "due_since", function="deadletters_has_joined_gate", output_field=BooleanField()))
+
+
+def _join_gate(run: RecoveryRun, letters: DeadLetterQuerySet) -> None:
+    """Let locked letters wait for up to `MAX_WAIT`. The scheduler then holds those that are still waiting.
+
+    `MAX_WAIT` starts again after the run or the source has been paused, or the schedule disabled.
+    """
+    now = database_now()
+    interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
+    resumed_at = get_resume_time(run.only_source)
+    due_since = Greatest(  # PostgreSQL's GREATEST ignores NULL.
+        Coalesce("due_since", Value(now)), Value(interrupted_at, DateTimeField()), Value(resumed_at, DateTimeField())
+    )
+    deadline = Func(due_since, function="deadletters_get_gate_deadline")
+    letters.update(due_since=due_since, next_recovery_at=deadline)
+
+
+def _leave_gate(letter_ids: set[UUID]) -> set[UUID]:
+    """Make letters due for the scheduler at once, unless they are locked. Return the ids that are not at the gate."""
+    letters = DeadLetter.objects.filter(pk__in=letter_ids)
+    locked = letters.filter(_is_at_gate()).select_for_update(skip_locked=True)
+    locked_ids = list(locked.values_list("pk", flat=True))
+    DeadLetter.objects.filter(pk__in=locked_ids).update(next_recovery_at=F("due_since"))
+    ids_still_at_gate = set(letters.filter(_is_at_gate()).values_list("pk", flat=True))
+    return letter_ids - ids_still_at_gate
+
+
+def _mark_returned(item_ids: list[UUID]) -> int:
+    """Make items stop matching `NOT_RETURNED_TO_SCHEDULER`, and return their number."""
+    return RecoveryItem.objects.filter(pk__in=item_ids).update(sends_left=None)

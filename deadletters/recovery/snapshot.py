@@ -37,11 +37,14 @@ MAX_WARNINGS = 100
 #   letters   reads the letters, and decides which ones are skipped from the start.
 #   numbered  gives them their positions. Tasks that are scheduled for later come last.
 #   inserted  writes the items.
-# `_insert_items` fills in {selection}, a query for the letters' ids, and {recoveries}, which is `_RECOVERIES_SQL` or 0.
+#
+# `_insert_items` fills in the braces: {selection} is a query for the letters' ids, {recoveries} is `_RECOVERIES_SQL` or
+# 0, and {status} is `RecoveryStatus`. The ORM compiles the selection with positional parameters, which cannot be mixed
+# with named ones. Each %s therefore has its name in a comment.
 #
 # An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
 # "LATERAL (... LIMIT 1)" forces a lookup by key. With outdated statistics, a join may take quadratic time.
-_INSERT_ITEMS_SQL = f"""
+_INSERT_ITEMS_SQL = """
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
            l.queue_position, l.source_table, l.call_id, l.recoveries_total,
@@ -49,29 +52,29 @@ WITH letters AS MATERIALIZED (
            -- Among letters of the same time, the ids are in the order of the import.
            CASE WHEN l.origin IS NOT NULL THEN l.first_dead_lettered_at ELSE l.dead_lettered_at END AS dead_lettered_at,
            deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, now()) AS eta,
-           CASE WHEN l.source_table <> ALL (%s::text[]) THEN 'not_permitted'
-                WHEN l.recovery_status = {RecoveryStatus.RECOVERING} THEN 'recovering'
-                WHEN l.recovery_status = {RecoveryStatus.RECOVERED} THEN 'recovered'
-                WHEN l.recovery_status = {RecoveryStatus.PERMANENTLY_FAILED} THEN 'given_up'
-                WHEN l.recovery_status = {RecoveryStatus.REDELIVERED} THEN 'redelivered'
+           CASE WHEN l.source_table <> ALL (/* sources */ %s::text[]) THEN 'not_permitted'
+                WHEN l.recovery_status = {status.RECOVERING} THEN 'recovering'
+                WHEN l.recovery_status = {status.RECOVERED} THEN 'recovered'
+                WHEN l.recovery_status = {status.PERMANENTLY_FAILED} THEN 'given_up'
+                WHEN l.recovery_status = {status.REDELIVERED} THEN 'redelivered'
                 WHEN l.origin IS NOT NULL AND l.destination IS NULL
-                     AND (%s = '' OR l.origin ? 'unrecoverable_reason') THEN 'no_destination'
+                     AND (/* destination */ %s = '' OR l.origin ? 'unrecoverable_reason') THEN 'no_destination'
                 -- Skip a letter whose warning says to wait. That wait may end before the letter's turn, and the run
                 -- would then send it although nobody has acknowledged its warnings.
                 WHEN l.may_have_warnings
                     THEN nullif(deadletters_get_warning_restriction(l.dead_letter_id), 'has_warnings')
            END AS skip_reason
-      FROM ({{selection}}) AS selected(id)
+      FROM ({selection}) AS selected(id)
      CROSS JOIN LATERAL (
            SELECT d.*, deadletters_stream_position(d) AS queue_position,
                   deadletters_may_have_warnings(d) AS may_have_warnings,
-                  deadletters_get_call_id(d, coalesce(nullif(%s, ''), d.destination)) AS call_id
+                  deadletters_get_call_id(d, coalesce(nullif(/* destination */ %s, ''), d.destination)) AS call_id
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
-     LIMIT %s
+     LIMIT /* limit */ %s
 ), numbered AS (
-    SELECT *, %s + row_number() OVER (
+    SELECT *, /* after */ %s + row_number() OVER (
            ORDER BY eta NULLS FIRST, recoveries, queue_position, dead_lettered_at, dead_letter_id) AS number
-      FROM (SELECT *, {{recoveries}} AS recoveries FROM letters) counted
+      FROM (SELECT *, {recoveries} AS recoveries FROM letters) counted
 ), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
@@ -81,12 +84,12 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
        CASE WHEN l.skip_reason IS NULL THEN 'waiting' ELSE 'skipped' END,
        CASE WHEN l.skip_reason IS NOT NULL THEN now() END, coalesce(l.skip_reason, ''),
        CASE WHEN l.skip_reason IN ('recovering', 'recovered') THEN deadletters_recovered_by(l.dead_letter_id) END
-  FROM numbered l CROSS JOIN (SELECT %s::uuid AS id) run
+  FROM numbered l CROSS JOIN (SELECT /* run */ %s::uuid AS id) run
  ORDER BY l.number
 )
 SELECT count(*), array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS DISTINCT FROM 'not_permitted')
   FROM letters
-"""  # noqa: S608 - built from constants
+"""
 
 # A build retry first sends the letters that have had the fewest recoveries, so that letters which can never succeed do
 # not use up its canaries after every deploy. The running maximum keeps a letter behind the earlier ones of its stream.
@@ -105,8 +108,12 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 
-# The highest position in a run, ignoring the `TRIED_POSITION` that is added to the position of a failed item. The index
-# on positions starts with the state, so the query looks up two maxima for each state: without and with those items.
+# In a policy's run, an item that has failed and waits again moves behind all untried items, so that a few bad letters
+# cannot close the gate each time. For that, `TRIED_POSITION` is added to its position, once: 7 becomes 2**40 + 7. The
+# remainder of a division by `TRIED_POSITION` is thus the original position of any item.
+#
+# This query returns the highest original position in a run. The index on positions starts with the state, so the query
+# looks up two maxima for each state: one among the items that have not moved, and one among all items.
 _LAST_POSITION_SQL = """
 SELECT coalesce(max(last.position %% %(tried)s), 0)
   FROM unnest(%(states)s::text[]) AS s(state), unnest(ARRAY[%(tried)s, 2 * %(tried)s::bigint]) AS bound
@@ -122,9 +129,9 @@ UPDATE deadletters_recovery_items i
            SELECT l.cycle, l.row_version, deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
             WHERE l.dead_letter_id = i.dead_letter_id),
        sends_left = (%(counts)s::jsonb ->> i.dead_letter_id::text)::integer,
-       -- A failed item follows all untried ones, so that a few bad letters cannot close the gate each time.
-       position = CASE WHEN i.sent_at IS NULL OR i.stream_id IS NOT NULL THEN i.position
-                       ELSE i.position | %(tried)s::bigint END,
+       -- Move a failed item back, as described above. An item of a stream keeps its place in the stream's order.
+       position = CASE WHEN i.sent_at IS NOT NULL AND i.stream_id IS NULL AND i.position < %(tried)s::bigint
+                       THEN i.position + %(tried)s::bigint ELSE i.position END,
        state = 'waiting', reason = '', reason_params = NULL, deadline_at = NULL, delayed_until = NULL, ended_at = NULL
  WHERE i.dead_letter_id = ANY (%(letters)s::uuid[]) AND (i.run_id = %(run)s AND i.state <> 'sent') IS TRUE
 """
@@ -219,7 +226,10 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
 
 
 def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
-    """Insert up to `MAX_ITEMS` + 1 items. Return their number, and their sources among those that the run may send."""
+    """Insert up to `MAX_ITEMS` + 1 items. Return their number, and their sources among those that the run may send.
+
+    The first item gets the position `after` + 1.
+    """
     querysets = get_querysets(scope)
     for queryset in querysets:
         destinations.refresh(queryset, MAX_ITEMS)
@@ -231,16 +241,9 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
         selects.append(f"({select})")
         selection_params.extend(select_params)
     recoveries = _RECOVERIES_SQL if run.is_build_retry else "0"
-    sql = _INSERT_ITEMS_SQL.format(selection=" UNION ALL ".join(selects), recoveries=recoveries)
-    params = [
-        run.sources,  # for 'not_permitted'
-        run.destination,  # for 'no_destination'
-        *selection_params,
-        run.destination,  # for the call ID
-        MAX_ITEMS + 1,
-        after,  # The new positions follow this one.
-        run.pk,
-    ]
+    sql = _INSERT_ITEMS_SQL.format(selection=" UNION ALL ".join(selects), recoveries=recoveries, status=RecoveryStatus)
+    limit = MAX_ITEMS + 1
+    params = [run.sources, run.destination, *selection_params, run.destination, limit, after, run.pk]
     count, sources = fetch_all(sql, params)[0]
     if isinstance(scope, Letters):
         count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})

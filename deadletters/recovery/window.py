@@ -133,7 +133,11 @@ class ItemCounts:
         return counts
 
     def _count_overdue(self, run: RecoveryRun, plan: Plan) -> None:
-        """Set `overtaken`, `extra` and `next_extra_at`, as the module docstring describes."""
+        """Set `overtaken`, `extra` and `next_extra_at`, as the module docstring describes.
+
+        For example, A, B and C were sent 100, 90 and 70 seconds ago, and only B has an outcome. B has overtaken A. C is
+        not overtaken, and its 70 seconds allow two extra letters.
+        """
         is_in_flight = Q(state=ItemState.SENT)
         if not plan.is_in_canary(run):  # This is the condition `keeps_place` of `_COUNTS_SQL`.
             is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
@@ -141,19 +145,23 @@ class ItemCounts:
         in_flight = run.items.filter(is_in_flight).annotate(due_at=Coalesce("delayed_until", "sent_at"))
         oldest_due_at = in_flight.aggregate(at=Min("due_at"))["at"]
         overdue_cutoff = now - OVERDUE_AFTER
-        if oldest_due_at and oldest_due_at <= overdue_cutoff:
-            with_outcome = run.items.filter(state__in=[*_SUCCEEDED, *FAILED])
-            last_sent_at = with_outcome.aggregate(at=Max("sent_at"))["at"]
-            # If no item has an outcome, nothing is overtaken, because no item is due before `oldest_due_at`.
-            overtaken_before = min(last_sent_at, overdue_cutoff) if last_sent_at else oldest_due_at
-            is_overtaken = Q(due_at__lt=overtaken_before)
-            row = in_flight.aggregate(
-                overtaken=Count("pk", filter=is_overtaken), at=Min("due_at", filter=~is_overtaken)
-            )
-            self.overtaken = row["overtaken"]
-            oldest_due_at = row["at"]  # Only the items that are not overtaken allow extra letters.
-        if oldest_due_at:
+        if oldest_due_at is None:
+            return
+        if oldest_due_at > overdue_cutoff:  # No item is overdue yet, so this only sets `next_extra_at`.
             self._allow_extra_letters(oldest_due_at, now)
+            return
+
+        with_outcome = run.items.filter(state__in=[*_SUCCEEDED, *FAILED])
+        last_sent_at = with_outcome.aggregate(at=Max("sent_at"))["at"]
+        # If no item has an outcome, nothing is overtaken, because no item is due before `oldest_due_at`.
+        overtaken_before = min(last_sent_at, overdue_cutoff) if last_sent_at else oldest_due_at
+        is_overtaken = Q(due_at__lt=overtaken_before)
+        totals = in_flight.aggregate(
+            overtaken=Count("pk", filter=is_overtaken), oldest_not_overtaken=Min("due_at", filter=~is_overtaken)
+        )
+        self.overtaken = totals["overtaken"]
+        if totals["oldest_not_overtaken"]:
+            self._allow_extra_letters(totals["oldest_not_overtaken"], now)
 
     def _allow_extra_letters(self, oldest_due_at: datetime, now: datetime) -> None:
         """Allow one extra letter after 1 period of `OVERDUE_AFTER`, two after 2 periods, three after 4, and so on."""
@@ -182,16 +190,20 @@ class ItemCounts:
         """Return True if workers have been lost with `plan.stop_failures` of the run's items since the latest outcome.
 
         A single lost worker can have claimed any number of messages, which is no reason to stop. So this also requires
-        that a letter which was sent after one of those losses was lost too.
+        that a letter which was sent after one of those losses was lost too. For example, with `stop_failures` at 10,
+        the run continues after a crash that loses 50 letters. It stops if it then sends another letter and loses that
+        too, with no success or failure in between.
         """
         if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
             return False
         lost = run.items.filter(state=ItemState.TIMED_OUT, reason=ItemReason.CLAIM_LOST)
-        # Find the shortest series of recent losses that meets both conditions. It starts before the last lost letter
-        # was sent, and no later than the Nth most recent loss, where N is `stop_failures`.
+        # Find the latest loss that starts a series with both properties, and then look for an outcome since that loss.
         last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
-        nth_lost_at = lost.order_by("-ended_at").values("ended_at")[plan.stop_failures - 1 : plan.stop_failures]
-        possible_starts = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=nth_lost_at)
+        precedes_another_lost_send = Q(ended_at__lt=last_sent_at)
+        loss_times = lost.order_by("-ended_at").values("ended_at")
+        nth_latest_loss_at = loss_times[plan.stop_failures - 1 : plan.stop_failures]
+        starts_enough_losses = Q(ended_at__lte=nth_latest_loss_at)
+        possible_starts = lost.filter(precedes_another_lost_send, starts_enough_losses)
         series_started_at = possible_starts.aggregate(at=Max("ended_at"))["at"]
         if series_started_at is None:
             return False
