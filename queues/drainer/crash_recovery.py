@@ -128,12 +128,17 @@ def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
 def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
     """Return True if a message may have run although the journal shows no start.
 
-    A restart of the host can lose the latest states of a journal.
+    A restart of the host can lose the latest writes to a journal. Releasing its messages as unstarted could then repeat
+    an attempt that must not be repeated, or leave one uncounted.
     """
-    rows = entry.lease.get_messages(entry.states)
-    starts = {entry.states[row.message_id] for row in rows if row.was_started}
-    is_redelivery = any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows)
-    return not entry.states or is_redelivery or bool(starts & {State.IDLE, State.STARTING})
+    if not entry.states:  # Even the list of claimed messages may have been lost.
+        return True
+    for row in entry.lease.get_messages(entry.states):
+        is_redelivery = row.lane.startswith(CONNECTOR_PREFIX)  # See `Delivery.may_repeat`.
+        is_started_in_journal = entry.states[row.message_id] not in (State.IDLE, State.STARTING)
+        if is_redelivery or (row.was_started and not is_started_in_journal):
+            return True
+    return False
 
 
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
@@ -148,11 +153,15 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
         return delivery.failed(TimeLimitExceeded(time_limit))
     if state is State.UNCONFIRMED:
         return delivery.failed(PublishUnconfirmed("The destination did not confirm the message."))
+    if state is not State.RUNNING:  # The handler had ended, but the process exited before it stored the result.
+        return delivery.interrupted()
     was_ended_by_watchdog = state_counts[State.TIMED_OUT] > 0
-    if state is not State.RUNNING or was_ended_by_watchdog:
+    if was_ended_by_watchdog:  # Another message's time limit explains the exit, so this was no crash.
         return delivery.interrupted()
 
-    was_alone = state_counts[State.RUNNING] + state_counts[State.UNRECORDED] == 1
+    # The process crashed. This message is blamed only if no other was running, or had ended without a recorded result.
+    possible_causes = state_counts[State.RUNNING] + state_counts[State.UNRECORDED]
+    was_alone = possible_causes == 1
     result = delivery.worker_lost(Event.CRASHED_ALONE if was_alone else Event.CRASHED_AMONG_OTHERS)
     if result.cause and result.counters.is_exhausted(delivery.limits):
         row = delivery.row

@@ -30,10 +30,19 @@ SELECT format('RESET ALL; SET role = %L', current_setting('role'))
   FROM pg_settings
  WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
 """
-_MARK_TRANSACTION = "SET LOCAL queues.in_delivery = 'on'"
-_READ_MARK = "SELECT pg_catalog.current_setting('queues.in_delivery', true)"
-# A plain SET outlives its transaction only if that commits. The drainer resets it before its own commit.
-_DETECT_COMMIT = "SET queues.handler_committed = 'on'"
+
+# An atomic handler must not end the drainer's transaction. Two custom PostgreSQL settings reveal if it has. Both are
+# switched on when the transaction begins:
+#
+# - `queues.in_delivery` is read after the handler has returned. SET LOCAL ends with its transaction, so if the setting
+#   is no longer on, the handler has committed or rolled back.
+# - `queues.handler_committed` is read after the handler has failed and the drainer has rolled back. A plain SET
+#   outlives its transaction only if that commits, so if the setting is still on, the handler has committed. The drainer
+#   resets it before its own commit.
+_SET_IN_DELIVERY = "SET LOCAL queues.in_delivery = 'on'"
+_READ_IN_DELIVERY = "SELECT pg_catalog.current_setting('queues.in_delivery', true)"
+_SET_HANDLER_COMMITTED = "SET queues.handler_committed = 'on'"
+_READ_HANDLER_COMMITTED = "SELECT pg_catalog.current_setting('queues.handler_committed', true)"
 
 
 def build_reset_sql() -> str:
@@ -149,7 +158,7 @@ class Session:
     def mark_transaction(self) -> None:
         """Mark the current transaction, so that `check_transaction` and `has_handler_committed` notice if it ends."""
         with self.connection.cursor() as cursor:
-            cursor.execute(f"{_MARK_TRANSACTION}; {_DETECT_COMMIT}")
+            cursor.execute(f"{_SET_IN_DELIVERY}; {_SET_HANDLER_COMMITTED}")
 
     def has_handler_committed(self) -> bool:
         """After a rollback, return True if the handler had committed. Return False if the connection cannot tell."""
@@ -157,7 +166,7 @@ class Session:
         if raw is None or _in_transaction(self.connection):
             return False
         try:
-            row = raw.execute("SELECT pg_catalog.current_setting('queues.handler_committed', true)").fetchone()
+            row = raw.execute(_READ_HANDLER_COMMITTED).fetchone()
         except psycopg.Error:
             return False
         (handler_committed,) = row
@@ -181,28 +190,34 @@ class Session:
         Args:
             seconds: The time limit of the deferred triggers, at least one second. It does not apply to the query.
         """
-        if not _in_transaction(self.connection):  # The query would be committed at once.
+        if not _in_transaction(self.connection):
+            # The handler has ended the transaction. Let the check raise without the query, which would commit at once.
             self._check([])
         time_limit = f"SET LOCAL statement_timeout = {min(round(max(seconds, 1) * 1000), MAX_TIMEOUT_MS)}"
         return self._check([time_limit, *self._list_resets(is_shared=False)], query)
 
     def _list_resets(self, *, is_shared: bool) -> list[str]:
+        """Return the statements that undo a handler's settings. `is_shared` means that a batch shares the commit."""
         if is_shared or self.is_nested:
-            return [self.reset_sql, _MARK_TRANSACTION]
+            # The transaction continues, and the reset also clears `queues.in_delivery`, so set that again.
+            return [self.reset_sql, _SET_IN_DELIVERY]
         # Deferred triggers must still see the handler's SET LOCAL values.
         return ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
 
     def _check(self, statements: list[str], query: str = "") -> Any:
+        """Read `queues.in_delivery`, then run `statements` and `query`, in one round trip. Return the query's value."""
         if self.connection.connection is None or self.connection.connection.closed:
             raise TransactionMisuse("The handler closed the database connection. Register it with atomic=False.")
         with self.connection.cursor() as cursor:
-            cursor.execute("; ".join([_READ_MARK, *statements, query]))
+            cursor.execute("; ".join([_READ_IN_DELIVERY, *statements, query]))
             (in_delivery,) = cursor.fetchone()
             if in_delivery != "on":
                 raise Terminal(TransactionMisuse("The handler ended its transaction. Register it with atomic=False."))
-            while query and cursor.nextset():
+            if not query:
+                return None
+            while cursor.nextset():  # Each statement has its own result, and the query's is the last.
                 pass
-            return cursor.fetchone()[0] if query else None
+            return cursor.fetchone()[0]
 
     def check_no_transaction(self) -> None:
         """Raise TransactionMisuse if a handler left a transaction open, so that its writes are not committed."""

@@ -93,20 +93,25 @@ class Delivery:
 
     def __post_init__(self) -> None:
         self.counters = self.row.counters
-        source, row, handler = self.lease.queue.source, self.row, self.handler
-        if source == OUTBOX:
+        if self.lease.queue.source == OUTBOX:
             return
-        if handler is None:
-            # The handler's options are unknown. But a start is recorded only for a message that needs isolation or
-            # runs once, so the row tells which of the two applies.
-            self.runs_once = row.was_started and not self.counters.needs_isolation
-        elif not handler.atomic and self.limits.max_attempts == 1:
-            self.runs_once = True
-            # A recovery run first tries a few letters, its canaries, with one attempt each. Their handler may still be
-            # safe to repeat, so the limit with which the message was first sent decides.
-            if row.dead_letter_id and row.max_attempts == 1 and (store := dead_letter_store()):
-                limits = conf().get_retry_limits(source, handler, store.get_max_attempts(row.dead_letter_id))
-                self.runs_once = limits.max_attempts == 1
+        if self.handler is None:
+            # The handler's options are unknown. But the drainer records a start in the row for only two reasons: the
+            # message needs isolation, or it runs once. If the first does not apply, the second does.
+            self.runs_once = self.row.was_started and not self.counters.needs_isolation
+        elif not self.handler.atomic and self.limits.max_attempts == 1:
+            self.runs_once = self._get_original_limits().max_attempts == 1
+
+    def _get_original_limits(self) -> RetryLimits:
+        """Return the limits with which a message that now has one attempt was first sent.
+
+        A recovery run first tries a few letters, its canaries, with one attempt each. If such a message originally had
+        five attempts, its handler is still safe to repeat.
+        """
+        letter_id = self.row.dead_letter_id
+        if letter_id and self.row.max_attempts == 1 and (store := dead_letter_store()):
+            return conf().get_retry_limits(self.lease.queue.source, self.handler, store.get_max_attempts(letter_id))
+        return self.limits
 
     @property
     def is_redelivery(self) -> bool:
@@ -207,6 +212,13 @@ class Delivery:
     def interrupted(self, failed: "Result | None" = None) -> "Result":
         """Return the result of an attempt that an outage, a kill or another message has cut short.
 
+        `account` chooses one of four cases:
+
+        - A message that may not be repeated is dead-lettered as unconfirmed.
+        - Otherwise the attempt is refunded, up to `MAX_REFUNDS` times, and the message is retried at once.
+        - After that, the attempt is provisional, and the message is retried at once, in isolation.
+        - If that attempt is interrupted too, it counts like any failure.
+
         Args:
             failed: The result to record if the attempt counts.
         """
@@ -215,11 +227,12 @@ class Delivery:
         before, after = self.counters, verdict.counters
         if verdict.cause is Cause.WORKER_LOST:
             return self.unconfirmed(replace(failed, cause=verdict.cause))
-        if after.used > before.used:  # The attempt counts, so its error may also be terminal.
-            if failed.cause:
-                return failed
+        is_counted = after.used > before.used
+        if is_counted and failed.cause:  # The error is terminal, or this was the last attempt.
+            return failed
+        if is_counted:
             return replace(failed, counters=after)
-        is_refunded = after.releases > before.releases
+        is_refunded = after.releases > before.releases  # Otherwise the attempt is provisional.
         kind = OutcomeKind.RELEASED if is_refunded else OutcomeKind.FAILURE
         return Result(self, kind, after, failed.duration_ms, failure=failed.failure, delay=timedelta(0))
 

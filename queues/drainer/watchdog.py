@@ -44,22 +44,29 @@ def find_overdue(claims: Iterable[Claim]) -> list[tuple[Claim, Delivery]]:
 def exit_process(
     overdue: list[tuple[Claim, Delivery]], journal_directory: Path, *, running_alone: bool, outage_at: float
 ) -> NoReturn:
-    """Record the overdue attempts as failed, release all other messages, and exit with status EX_TEMPFAIL.
+    """Record the results of all claimed messages, as after a crash, and exit with status EX_TEMPFAIL.
 
-    An attempt that started before `outage_at` may only have been waiting for the database, so it is refunded.
+    - An overdue attempt fails with `TimeLimitExceeded`. If it started before `outage_at`, it may only have been waiting
+      for the database, so it is recorded as interrupted instead.
+    - If an attempt has timed out, the other running attempts are interrupted. `Delivery.interrupted` usually refunds
+      them, but it can also count an attempt or dead-letter its message. Without a timeout, they count as crashed.
+    - Messages that have not started are released.
     """
     try:
         log.warning("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
         faulthandler.dump_traceback(STDERR)
-        # A blocking call in one async handler delays all of them. That is treated as a crash: each is retried alone.
         is_loop_blocked = get_threads().is_event_loop_blocked()
+        # A blocking call in one async handler delays all of them, so an overdue handler may be innocent. In that case
+        # their journal states stay as they are, and `recover_journal` treats the exit as a crash.
+        is_culprit_known = running_alone or not is_loop_blocked
         stuck = {}
-        if running_alone or not is_loop_blocked:
+        if is_culprit_known:
             for claim, delivery in overdue:
                 thread_id = get_threads().event_thread_id if is_loop_blocked else delivery.thread_id
                 stuck[delivery.row.message_id] = StuckHandler(_describe_stack(delivery, thread_id), delivery)
-                met_outage = outage_at >= (delivery.started_at or 0)
-                claim.journal.set_state(delivery.index, State.UNRECORDED if met_outage else State.TIMED_OUT)
+                started_before_outage = (delivery.started_at or 0) <= outage_at
+                state = State.UNRECORDED if started_before_outage else State.TIMED_OUT
+                claim.journal.set_state(delivery.index, state)
         # The next drain on this host would do the same, but a container may be restarted without its files.
         recover_journal(journal_directory, stuck)
         heartbeat.report_exit()

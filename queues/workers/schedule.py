@@ -75,31 +75,49 @@ class Timetable:
 def get_timetable(entry: Entry) -> Timetable:
     """Return an entry's timetable, as an administrator or `beat_schedule` has changed it.
 
+    The entry's own interval is the default. An *override*, an item in the project's `beat_schedule`, replaces it. With
+    django-celery-beat, the task's rows replace both, because an administrator can edit them.
+
     Makes at most one query, and another for a solar or clocked schedule.
     """
     overrides = _get_overrides(entry, current_app)
     intervals = [override["schedule"] for override in overrides.values()] or [entry.interval_seconds]
     configured = [schedules.maybe_schedule(interval) for interval in intervals]
-    if any(override["task"] != entry.task for override in overrides.values()):
+    is_replaced_by_other_task = any(override["task"] != entry.task for override in overrides.values())
+    if is_replaced_by_other_task:
         return Timetable(schedules=[])
     if not apps.is_installed("django_celery_beat"):
         return Timetable(schedules=configured)
+
+    rows = _get_active_rows(entry, override_names=list(overrides))
+    # The database scheduler copies `beat_schedule` to the rows, and runs them. If no row has ever run, the project may
+    # use another scheduler, which ignores the rows and follows the overrides.
+    has_run_a_row = any(row.last_run_at for row in rows)
+    if overrides and rows and not has_run_a_row:
+        return Timetable(schedules=configured)
+    return Timetable(schedules=_get_valid_schedules(rows))
+
+
+def _get_active_rows(entry: Entry, override_names: list[str]) -> list[Any]:
+    """Return the django-celery-beat rows of an entry's task that are enabled, have started and have not expired."""
     from django_celery_beat import models
 
     rows = models.PeriodicTask.objects.filter(task=entry.task).select_related("interval", "crontab")
-    if overrides and entry.name not in overrides:  # The row of a renamed override replaces the default row.
-        rows = rows.exclude(Exists(rows.filter(name__in=overrides)), name=entry.name)
-    active = list(rows.filter(enabled=True).exclude(expires__lte=Now()).exclude(start_time__gt=Now()))
-    # The database scheduler copies `beat_schedule` to the rows. Other schedulers never run a row.
-    if overrides and active and not any(row.last_run_at for row in active):
-        return Timetable(schedules=configured)
-    usable = []
-    for row in active:
-        # Beat cannot send a row whose crontab is invalid or never matches either. It must not stop the other work.
+    if override_names and entry.name not in override_names:
+        # An override under another name gets its own row. Once that row exists, it replaces the default row.
+        has_override_row = Exists(rows.filter(name__in=override_names))
+        rows = rows.exclude(has_override_row, name=entry.name)
+    return list(rows.filter(enabled=True).exclude(expires__lte=Now()).exclude(start_time__gt=Now()))
+
+
+def _get_valid_schedules(rows: list[Any]) -> list[BaseSchedule]:
+    """Return the rows' schedules, except those that beat cannot use either, such as a crontab that never matches."""
+    valid = []
+    for row in rows:
         with suppress(ValueError, RuntimeError, AttributeError, schedules.ParseException):
-            row.schedule.remaining_estimate(timezone.now())
-            usable.append(row.schedule)
-    return Timetable(schedules=usable)
+            row.schedule.remaining_estimate(timezone.now())  # This raises if the schedule is invalid.
+            valid.append(row.schedule)
+    return valid
 
 
 def _get_overrides(entry: Entry, app: Any) -> dict[str, Any]:
@@ -196,8 +214,11 @@ def _update_row(row: Any, entry: Entry) -> None:
     except (ValueError, TypeError):
         return
     headers = {**stored, ENTRY_HEADER: entry.task}
-    if entry.queue != row.queue == headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[entry.role]):
-        row.queue = headers[QUEUE_HEADER] = entry.queue
+    previously_configured_queue = headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[entry.role])
+    was_chosen_in_admin = row.queue != previously_configured_queue
+    if row.queue != entry.queue and not was_chosen_in_admin:
+        row.queue = entry.queue
+        headers[QUEUE_HEADER] = entry.queue
     if headers != stored:
         row.headers = json.dumps(headers)
         row.save(update_fields=["queue", "headers"])
