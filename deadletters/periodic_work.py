@@ -171,7 +171,7 @@ def apply_changes() -> bool:
 
 
 def recover_due_letters() -> bool:
-    """Recover the letters that are due under the current policies and holds. Return True if more are due."""
+    """Add the letters that are due under the current policies and holds to runs. Return True if more are due."""
     apply.process_updates(seconds=conf().drain_seconds / 2)
     return scheduler.scan_due_letters(seconds=conf().drain_seconds / 2).has_more
 

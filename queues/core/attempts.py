@@ -2,15 +2,16 @@
 
 An attempt counts towards `max_attempts` only if the message was at fault. That is unknown when a process crashes while
 it runs several messages. Each of them then becomes a *suspect*: its attempt is provisional, and its next attempt runs
-in *isolation*, as the only handler in its process. A second crash, in isolation, confirms the provisional attempt. Any
-other result refunds it.
+in *isolation*, as the only handler in its process. A second crash, in isolation, confirms the provisional attempt. If
+the handler returns or raises an error instead, the provisional attempt is refunded.
 
 `account` counts a delivery that has ended, and `tests/unit/queues/core/test_attempts.py` lists its rules as a table.
-Three things are decided elsewhere:
+Other code handles the cases in which no delivery has ended, or the count does not decide:
 
 - `drainer.dispatch.prepare` rejects a message that must not run at all, such as one without a handler.
 - `drainer.delivery` dead-letters a message that has attempts left if repeating it would be unsafe.
-- If a drainer is lost together with its crash journal, `queues_count_expired` in `sql/claim.sql` counts its attempts.
+- `sql/claim.sql` counts the attempts of a drainer that was lost together with its crash journal.
+- `sql/outcomes.sql` stores an attempt before it starts, if it must count even when the whole host is lost.
 """
 
 from enum import Enum, auto
