@@ -31,7 +31,7 @@ from queues.masking.quoted import Secrets
 
 
 def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
-    """Move claimed messages from their queue to the dead letters, with `deadletters_move_batch` in `move.sql`.
+    """Move claimed messages from their queue to the dead letters, with `deadletters_move_batch` in `move_calls.sql`.
 
     A message that fails during its recovery returns to its existing letter.
 

@@ -1,7 +1,7 @@
 """A claimed message on its way through the drainer, and the result of delivering it.
 
-The methods of `Delivery` turn what has happened into a `Result`. They leave the counting to `queues.core.attempts`, and
-add the error and the outcome for the delivery log.
+The methods of `Delivery` turn what has happened into a `Result`. They get the new counters from `queues.core.attempts`,
+and add the error and the outcome for the delivery log.
 """
 
 import time

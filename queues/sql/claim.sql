@@ -205,7 +205,8 @@ END $$;
 --
 -- If the start was recorded, the message was running and its attempt is already counted. It is marked with
 -- the reason LEASE_EXPIRED. Any other message may or may not have been running. It becomes a suspect and gets one
--- provisional attempt, which only counts towards its limit if it later crashes while running alone.
+-- provisional attempt, which only counts towards its limit if it later crashes while running alone. A message that is
+-- already a suspect keeps its provisional attempt, and gets no second one.
 CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w
        SET attempts = w.attempts + (w.started_at IS NULL AND NOT w.suspect)::integer,
@@ -310,6 +311,9 @@ DECLARE
     v_expired uuid[];
     v_claimed_before uuid[];
 BEGIN
+    -- A due stream may have no message that can run, for example because its first message has been delayed since. Each
+    -- round therefore takes some due streams, reschedules those that have nothing to run, and ends the loop if any has.
+    -- After 1,000 streams the claim returns nothing, and the next claim continues with the streams behind them.
     WHILE v_messages IS NULL LOOP
         IF v_examined >= 1000 THEN
             RETURN;
@@ -326,8 +330,15 @@ BEGIN
         END IF;
         v_examined := v_examined + cardinality(v_candidates);
 
-        -- Read the first messages of each candidate stream. The five results are:
-        --   v_messages: the messages that can run. A message that cannot run also stops the later ones in its stream.
+        -- Read the first messages of each candidate stream. Read the query from the inside out:
+        --   head: a stream's first messages. The candidates share v_limit equally. is_ready means that this drainer may run
+        --     the message now.
+        --   m: adds can_run, which is true if this message and all before it are ready. For the inbox, the EXISTS also locks
+        --     each message, and is false if another transaction, such as cancel(), has that lock.
+        -- For example, if the third of five messages is delayed or locked, can_run is true for the first two only.
+        --
+        -- The outer query sorts these rows into five arrays:
+        --   v_messages: the messages that can run.
         --   v_streams: the streams of those messages.
         --   v_expired: the first message of each stream whose lease has expired. Only that message can have been running,
         --     even if an operator has stopped it since. An inbox message is included only if the lease covered it

@@ -5,9 +5,9 @@
 --     2. Compute its schedule.           5. Replace the decision if recovery is paused.
 --     3. Choose the decision.            6. Explain the decision, or list the changes to save.
 --
--- A *run* sends a set of letters. The due letters of one group and source share a *policy's run*. Its *gate* is a circuit
--- breaker: while closed, it lets only one test letter (a *canary*) a minute through. A letter *joins the gate* when the
--- scheduler adds it to that run. See recovery/__init__.py.
+-- A *run* sends a set of letters. The due letters of one group and source share a *policy's run*. While its *gate* is
+-- closed, that run sends only one test letter (a *canary*) a minute. A letter *joins the gate* when the scheduler adds it to
+-- that run. See recovery/__init__.py.
 --
 -- For example, with a first delay of 5 minutes, an error that never clears, and MAX_WAIT (rules.py) of one day:
 --
@@ -18,8 +18,8 @@
 --
 -- If the run sends the letter in between and it fails again, the letter starts another delay, but keeps its due_since.
 --
--- next_recovery_at has one meaning: when the scheduler next checks the letter. NULL means never. Step 2 reads the saved value,
--- and step 4 computes the new one. The time depends on what the letter waits for:
+-- next_recovery_at is when the scheduler next checks the letter, and NULL means never. Step 4 computes it from what the letter
+-- waits for:
 --
 --     The letter waits for                     next_recovery_at                 Set by
 --     the end of its delay, or its task's ETA  that time                        step 4
@@ -29,6 +29,10 @@
 --     a handler                                NULL, then now once one exists   recovery/missing_handlers.py
 --     a group or a busy run, although due      30 seconds after each check      recovery/scheduler.py
 --     an operator                              NULL                             step 4
+--
+-- The letter has no other column for its due time, so step 2 reads the saved value back as "do not send before". Every time in
+-- the table suits that purpose: at worst, a letter is sent when its poll comes round instead of a few minutes earlier. The one
+-- exception is the gate deadline, which deadletters_has_joined_gate recognises.
 --
 -- The decision 'in_flight' means that a warning of the class 'wait' applies, because the task may still run elsewhere. It
 -- is unrelated to a run's items that are "in flight", which have been sent and have no outcome yet.
@@ -259,7 +263,7 @@ BEGIN
             THEN deadletters_get_due_at(p_letter.id, p_letter.delay_starts_at, p_letter.first_delay_seconds, v_doublings)
         -- The saved time is the gate deadline, so the delay has ended. due_since stands in for its end.
         WHEN deadletters_has_joined_gate(v_saved_check, p_letter.due_since) THEN p_letter.due_since
-        -- Any other saved time counts as the end of the delay, even a poll or a postponement. See the table at the top.
+        -- The scheduler does not find the letter before any other saved time, so the letter is not due before then either.
         ELSE v_saved_check END;
     -- The second is the end of the first delay, if a policy has just changed. The saved time may be too early for that policy.
     IF p_letter.is_automatic AND p_letter.is_policy_pending THEN
@@ -403,11 +407,11 @@ BEGIN
         -- At the saved time, or else now: the scheduler has to find the letter in order to start its run.
         WHEN v_is_requested THEN coalesce(v_saved_check, p_now)
 
-        -- When due, or else at the saved time, or else now: the letter needs another check once it is grouped. A letter that
-        -- awaits a handler is excluded, because step 2 would take any saved time to mean that the handler exists.
+        -- The letter is not grouped yet, or its error is not parsed, so it needs another check even if it has no due time.
+        -- A letter that awaits a handler must keep its NULL, because step 2 would take a time to mean that the handler exists.
         WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, v_saved_check, p_now)
 
-        -- Never: no policy has a time for the letter, and no operator has chosen "Retry now".
+        -- Never: the letter is manual or awaits a handler, and no operator has chosen "Retry now".
         WHEN v_due_at IS NULL AND p_letter.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
 
         -- In 10 minutes, or when the policy would send the letter if that is later: the letter is in an operator's or a
@@ -419,7 +423,8 @@ BEGIN
         WHEN p_decision = 'in_flight' AND v_has_sends_left AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
 
-        -- At the gate deadline: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT.
+        -- At the gate deadline: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT. If step 6b has
+        -- cleared due_since in the meantime, as a hold does, the letter is checked at once and joins again.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
             THEN coalesce(deadletters_get_gate_deadline(p_letter.due_since), v_due_at)
 
@@ -527,7 +532,7 @@ BEGIN
     END IF;
 
     -- 2. Choose the hold reason. The system holds an exhausted letter. However, a letter that an operator has just released
-    --    or reopened stays open if it only lacks sends.
+    --    or reopened stays open if it only lacks sends. Otherwise it would be held again at once.
     v_is_exhausted := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
     IF p_letter.hold_reason IS NOT NULL THEN  -- The system already holds the letter.
         v_hold_reason := p_letter.hold_reason;
