@@ -249,7 +249,11 @@ def get_items_with_eta(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 
 
 def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
-    """Skip the items whose letter is held or has changed, among the next `SKIP_BATCH_SIZE`. Return their number."""
+    """Skip the items whose letter the run cannot send, among the next `SKIP_BATCH_SIZE`, and return their number.
+
+    For example, the letter may be held, changed or closed. Items that only wait for their stream, or for the end of a
+    pause, are not skipped.
+    """
     params: list[Any] = [run_id, SKIP_BATCH_SIZE, plan.include_held]
     return int(fetch_value("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params))
 

@@ -1,7 +1,8 @@
 """The worker threads that execute a lane's jobs, and the limits on their number.
 
 A worker takes jobs from a deque and appends them to another when they have finished. The drain loop fills the first
-deque and empties the second, so the two threads need no lock.
+deque and empties the second. It also moves jobs that cannot start in time from the first to the second. The threads
+need no lock, because appending to a deque and popping from it are atomic.
 """
 
 import threading

@@ -312,7 +312,8 @@ DECLARE
     v_claimed_before uuid[];
 BEGIN
     -- A due stream may have no message that can run, for example because its first message has been delayed since. Each
-    -- round therefore takes some due streams, reschedules those that have nothing to run, and ends the loop if any has.
+    -- round therefore takes some due streams, and reschedules those that have nothing to run. The loop ends as soon as
+    -- a round has found a message.
     -- After 1,000 streams the claim returns nothing, and the next claim continues with the streams behind them.
     WHILE v_messages IS NULL LOOP
         IF v_examined >= 1000 THEN

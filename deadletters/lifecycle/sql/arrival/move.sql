@@ -241,7 +241,8 @@ BEGIN
 END $$;
 
 -- Dead-letters messages of {{work}} in the caller's transaction. Each message is replaced by a letter. A message that
--- already has a letter reopens it, which ends any recovery as failed.
+-- already has a letter reopens it, which ends any recovery as failed. The exception is an outbox row that was sending
+-- an imported letter; see deadletters_refuse_{{work}}.
 --
 -- p_moves: array of objects with these keys:
 --     source_id, failure_reason, error_text, failure_detail, cause, last_reported_error, fingerprint,

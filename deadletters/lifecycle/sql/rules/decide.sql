@@ -54,7 +54,7 @@ SELECT NULL::uuid AS id,
        NULL::uuid AS held_by_group,               -- The group whose hold has been copied to the letter.
        NULL::text AS stored_hold_reason,          -- The column hold_reason.
        NULL::timestamptz AS next_recovery_at,     -- When the scheduler checks the letter next.
-       NULL::timestamptz AS due_since,            -- When the letter first joined a gate. MAX_WAIT counts from then.
+       NULL::timestamptz AS due_since,            -- MAX_WAIT counts from this: joining a gate, or the end of a pause.
        NULL::integer AS recovery_attempts,
        NULL::timestamptz AS last_recovery_at,
        NULL::timestamptz AS first_dead_lettered_at,
