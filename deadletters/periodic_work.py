@@ -42,8 +42,8 @@ from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import search
 from deadletters.triage.letters.services import retention
 from queues.conf import conf
+from queues.maintenance import periodic, polling
 from queues.models import ServiceInstance
-from queues.upkeep import periodic, polling
 
 INDEX_SECONDS = 3
 """Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
@@ -53,47 +53,49 @@ SCAN_STEP_SECONDS = 0.25
 SPOOL_INTERVAL_SECONDS = 45
 """Workers import their own spool at once. The periodic import only finds the files of stopped workers."""
 
-Work = partial(periodic.Work, role=DISPATCHER.role)
+PeriodicJob = partial(periodic.PeriodicJob, role=DISPATCHER.role)
 
 
 class AlertRulesFailed(Exception):
     """Some alert rules could not be checked. The others were."""
 
 
-def list_work() -> list[periodic.Work]:
+def list_work() -> list[periodic.PeriodicJob]:
     """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
     return [
         *_list_imports(),
-        Work(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
-        Work(name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True),
-        Work(
+        PeriodicJob(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
+        PeriodicJob(
+            name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True
+        ),
+        PeriodicJob(
             name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True, is_urgent=True
         ),
-        Work(
+        PeriodicJob(
             name=APPLY_CHANGES,
             function=apply_changes,
             seconds=300,
             is_needed=lambda: Q(Exists(PolicyUpdateJob.objects.all())),
         ),
-        Work(name="recover due letters", function=recover_due_letters, entry=RECOVERY_SCHEDULE),
-        Work(name="check builds", function=builds.check, is_needed=_has_new_workers),
-        Work(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
-        Work(name="sweep recoveries", function=timeouts.sweep),
+        PeriodicJob(name="recover due letters", function=recover_due_letters, entry=RECOVERY_SCHEDULE),
+        PeriodicJob(name="check builds", function=builds.check, is_needed=_has_new_workers),
+        PeriodicJob(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
+        PeriodicJob(name="sweep recoveries", function=timeouts.sweep),
         *progress.WORK,
-        Work(name="apply retention", function=apply_retention),
-        Work(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
-        Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
-        Work(name="clean up letters", function=cleanup, seconds=300),
+        PeriodicJob(name="apply retention", function=apply_retention),
+        PeriodicJob(name="check alerts", function=check_alerts, seconds=get_check_interval(), is_urgent=True),
+        PeriodicJob(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
+        PeriodicJob(name="clean up letters", function=cleanup, seconds=300),
     ]
 
 
-def _list_imports() -> list[periodic.Work]:
+def _list_imports() -> list[periodic.PeriodicJob]:
     try:
         connectors = get_connectors()
     except ImproperlyConfigured:  # Let one entry fail with this error, so that the other work still runs.
-        return [Work(name="import letters", function=get_connectors)]
+        return [PeriodicJob(name="import letters", function=get_connectors)]
     return [
-        Work(
+        PeriodicJob(
             name=f"import {name}",
             function=partial(import_letters, connector),
             seconds=SPOOL_INTERVAL_SECONDS if connector.kind.is_worker else IMPORT_INTERVAL_SECONDS,

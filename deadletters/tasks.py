@@ -10,8 +10,8 @@ from celery import Task
 from deadletters import periodic_work
 from deadletters.base.wakeups import DISPATCHER, SCHEDULER
 from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
+from queues.maintenance import periodic, poller
 from queues.tasks import queues_task
-from queues.upkeep import periodic, poller
 from queues.workers import schedule, wakeups
 from queues.workers.connections import NoFreeConnection, connect_for_periodic_work
 

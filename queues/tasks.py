@@ -13,11 +13,11 @@ from django.db.models import Exists, Q
 from queues import drainer
 from queues.conf import conf
 from queues.drainer.threads import get_threads
+from queues.maintenance import deduplication, main_process, merging, periodic, poller, polling, stranded, ticks
+from queues.maintenance.periodic import PeriodicJob
 from queues.models import CounterDelta
 from queues.perspectives import subscriptions
 from queues.store import counters, partitions
-from queues.upkeep import deduplication, main_process, merging, periodic, poller, polling, stranded, ticks
-from queues.upkeep.periodic import Work
 from queues.workers import heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
 
@@ -91,7 +91,8 @@ def tick(task: Task, is_from_worker: bool = False) -> None:
 def run_due(task: Task) -> None:
     """Poll without waiting for the next tick, because periodic work has a backlog or a poll was postponed.
 
-    This task only polls, because the database says which work is due. The poll calls the `function` of each due `Work`.
+    This task only polls, because the database says which work is due.
+    The poll calls the `function` of each due `PeriodicJob`.
     Unlike `tick`, this task is no evidence that beat is running.
     """
     poller.poll_or_merge(task)
@@ -127,16 +128,16 @@ def cleanup() -> None:
     deduplication.delete_expired()
 
 
-def list_work() -> list[Work]:
+def list_work() -> list[PeriodicJob]:
     """Return the periodic work of the queues, which any worker can do."""
     return [
-        Work(
+        PeriodicJob(
             name="roll up counters",
             function=counters.roll_up,
             only_if_needed=True,
             is_needed=lambda: Q(Exists(CounterDelta.objects.all())),
         ),
-        Work(
+        PeriodicJob(
             name="clean up queues",
             function=cleanup,
             seconds=3600,

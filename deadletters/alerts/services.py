@@ -21,8 +21,8 @@ from deadletters.connectors.celery import reception
 from deadletters.lifecycle.pauses import get_paused_sources
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.logs import get_logger
+from queues.maintenance import ticks
 from queues.store.controls import database_now
-from queues.upkeep import ticks
 
 log = get_logger(__name__)
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from django.db import transaction
 
-from queues.upkeep import periodic
+from queues.maintenance import periodic
 from queues.workers import wakeups
 from queues.workers.wakeups import Wakeup
 

@@ -19,8 +19,8 @@ from deadletters.lifecycle.schedule import RECOVERY_SCHEDULE
 from deadletters.models import Reception
 from deadletters.reports import progress
 from queues.conf import conf
+from queues.maintenance import periodic, ticks
 from queues.models import DueWork, ServiceInstance, SourcePause
-from queues.upkeep import periodic, ticks
 from queues.workers import schedule
 
 IMPORT_PREFIX = "import "
@@ -89,13 +89,13 @@ def get_grace() -> timedelta:
     return SLACK + timedelta(seconds=conf().poll_interval_seconds)
 
 
-def get_activity(work: periodic.Work) -> Activity:
+def get_activity(work: periodic.PeriodicJob) -> Activity:
     if work.name.startswith(IMPORT_PREFIX):
         return Activity.IMPORTS
     return ACTIVITIES.get(work.name, Activity.MAINTENANCE)
 
 
-def _get_oldest_success(states: Sequence[periodic.WorkState]) -> datetime | None:
+def _get_oldest_success(states: Sequence[periodic.PeriodicJobState]) -> datetime | None:
     times = [state.row.succeeded_at for state in states if state.row.succeeded_at]
     return min(times) if len(times) == len(states) else None
 
@@ -105,21 +105,23 @@ class Health:
 
     def __init__(self) -> None:
         # Without `is_needed`, the query reads only the few rows of the due times.
-        works = [replace(work, is_needed=None) for work in periodic.get_work()]
+        works = [replace(work, is_needed=None) for work in periodic.get_periodic_jobs()]
         # Every page asks whether a source is behind and whether recovery is paused, so both share the query.
         works[0] = replace(works[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
         works[1] = replace(works[1], is_needed=lambda: models.Q(models.Exists(get_recovery_pauses())))
         states = periodic.get_states(works)
-        answers = {state.work.name: state.is_needed for state in states}
+        answers = {state.job.name: state.is_needed for state in states}
         self._is_behind = answers.get(works[0].name, False)
         self._may_be_paused = answers.get(works[1].name, True)
         self.now = states[0].now if states else timezone.now()
-        known = {state.work.name for state in states}
+        known = {state.job.name for state in states}
         for work in works:
             if work.name not in known:  # Neither `migrate` nor a worker has seen this work, so it is reported at once.
                 row = DueWork(name=work.name, created_at=self.now - 2 * get_grace(), interruptions=0, error="")
-                states.append(periodic.WorkState(work=work, row=row, now=self.now, is_needed=False, timetable=None))
-        self.is_recovery_enabled = all(state.is_enabled for state in states if state.work.entry == RECOVERY_SCHEDULE)
+                states.append(
+                    periodic.PeriodicJobState(job=work, row=row, now=self.now, is_needed=False, timetable=None)
+                )
+        self.is_recovery_enabled = all(state.is_enabled for state in states if state.job.entry == RECOVERY_SCHEDULE)
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
         # A new installation gets no grace, because nothing shows that it works.
         grace = get_grace() if self.has_ever_run else timedelta(0)
@@ -127,7 +129,7 @@ class Health:
 
     def get_delay(self, activity: Activity) -> timedelta:
         """Return for how long an activity has been overdue, or zero if it is not reported."""
-        delays = (state.overdue for state in self.overdue if get_activity(state.work) == activity)
+        delays = (state.overdue for state in self.overdue if get_activity(state.job) == activity)
         return max(delays, default=timedelta(0))
 
     @cached_property
@@ -145,24 +147,24 @@ class Health:
     def problems(self) -> Sequence[Problem]:
         """The overdue work by cause, with the most important activities first."""
         by_cause = defaultdict(list)
-        for state in sorted(self.overdue, key=lambda state: list(Activity).index(get_activity(state.work))):
+        for state in sorted(self.overdue, key=lambda state: list(Activity).index(get_activity(state.job))):
             by_cause[self._find_cause(state)].append(state)
         return [
             Problem(
                 cause=cause,
                 detail=detail,
-                activities=list(dict.fromkeys(get_activity(state.work) for state in states)),
+                activities=list(dict.fromkeys(get_activity(state.job) for state in states)),
                 connectors=[
-                    state.work.name.removeprefix(IMPORT_PREFIX)
+                    state.job.name.removeprefix(IMPORT_PREFIX)
                     for state in states
-                    if get_activity(state.work) == Activity.IMPORTS
+                    if get_activity(state.job) == Activity.IMPORTS
                 ],
                 succeeded_at=_get_oldest_success(states),
             )
             for (cause, detail), states in by_cause.items()
         ]
 
-    def _find_cause(self, state: periodic.WorkState) -> tuple[OverdueCause, str]:
+    def _find_cause(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         row, recently = state.row, self.now - get_grace()
         if state.is_running and row.started_at and row.started_at < recently:
             return OverdueCause.HANGING, ""
@@ -171,12 +173,12 @@ class Health:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
             if row.error:
-                return OverdueCause.STALLED if state.work in progress.WORK else OverdueCause.FAILING, row.error
+                return OverdueCause.STALLED if state.job in progress.WORK else OverdueCause.FAILING, row.error
         return self._explain_not_started(state)
 
-    def _explain_not_started(self, state: periodic.WorkState) -> tuple[OverdueCause, str]:
+    def _explain_not_started(self, state: periodic.PeriodicJobState) -> tuple[OverdueCause, str]:
         """Return why no worker has started the work, and the detail of that cause."""
-        queue = conf().get_celery_queue(state.work.role or schedule.get_tick().role)
+        queue = conf().get_celery_queue(state.job.role or schedule.get_tick().role)
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:
             uses_cron = self.has_ever_run and not self._last_tick and not self._workers

@@ -9,9 +9,9 @@ from deadletters.models import RecoveryRun
 from deadletters.recovery.dispatcher import IS_DUE
 from deadletters.triage.queues.queries.depth import get_depth
 from queues.core.sources import SHORT_NAMES
+from queues.maintenance import periodic, polling, ticks
 from queues.models import ServiceInstance
 from queues.store.controls import database_now
-from queues.upkeep import periodic, polling, ticks
 
 PATIENCE = timedelta(minutes=1)
 
@@ -48,7 +48,7 @@ def check_beat() -> None:
 
 
 WORK = (
-    periodic.Work(name="watch runs", function=check_runs, seconds=30, is_urgent=True),
-    periodic.Work(name="watch queues", function=check_queues, seconds=30, is_urgent=True),
-    periodic.Work(name="watch beat", function=check_beat, seconds=30, is_urgent=True),
+    periodic.PeriodicJob(name="watch runs", function=check_runs, seconds=30, is_urgent=True),
+    periodic.PeriodicJob(name="watch queues", function=check_queues, seconds=30, is_urgent=True),
+    periodic.PeriodicJob(name="watch beat", function=check_beat, seconds=30, is_urgent=True),
 )

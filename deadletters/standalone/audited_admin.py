@@ -22,8 +22,8 @@ from deadletters.audit import log
 from deadletters.base.rights import describe_sources
 from deadletters.common.text import truncate
 from deadletters.models import SourceLimit
+from queues.maintenance import periodic
 from queues.masking.documents import mask
-from queues.upkeep import periodic
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]
@@ -126,7 +126,7 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
     def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         for task in queryset:  # Recorded first, because a task that has been sent cannot be rolled back.
             _record(request, "run", task, after={"task": task.task})
-            for work in periodic.get_work():
+            for work in periodic.get_periodic_jobs():
                 if work.entry and work.entry.task == task.task:  # The task itself only runs work that is due.
                     periodic.make_due(work.name)
         super().run_tasks(request, queryset)

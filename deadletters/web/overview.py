@@ -31,7 +31,7 @@ from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.polling import skip_unchanged
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES
-from queues.upkeep import stats
+from queues.maintenance import stats
 
 
 class SectionDefinition(NamedTuple):

@@ -5,9 +5,9 @@ from django.db.models.functions import Now
 
 
 class DueWork(models.Model):
-    """The state of one piece of periodic work. See `queues.upkeep.periodic`.
+    """The state of one piece of periodic work. See `queues.maintenance.periodic`.
 
-    The row named "tick" is an exception, which `queues.upkeep.ticks` explains.
+    The row named "tick" is an exception, which `queues.maintenance.ticks` explains.
 
     Attributes:
         due_at: When the work runs next, or None if that follows from `started_at`, as for a beat entry.

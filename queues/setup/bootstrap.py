@@ -4,11 +4,11 @@ from typing import Any
 
 from queues import hooks
 from queues.conf import conf
+from queues.maintenance import periodic
 from queues.perspectives import subscriptions
 from queues.setup import definitions
 from queues.setup.migrating import has_table, is_migrated, update_definitions
 from queues.store import partitions
-from queues.upkeep import periodic
 from queues.workers import schedule
 
 

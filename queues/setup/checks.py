@@ -22,6 +22,7 @@ from deadletters.common.text import escape_controls
 from queues.conf import UNVERSIONED, conf, dead_letter_store, parse_route
 from queues.core.registry import registry as handlers
 from queues.db import get_missing_options
+from queues.maintenance import stranded
 from queues.masking.text import mask_text
 from queues.models import Perspective, Stage
 from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
@@ -31,7 +32,6 @@ from queues.setup.definitions import get_app_labels
 from queues.setup.migrating import describe_drift, is_migrated, reject_old_database
 from queues.store import partitions
 from queues.transports.kombu import KombuTransport
-from queues.upkeep import stranded
 from queues.workers.schedule import get_entries
 from queues.workers.wakeups import DRAIN_WAKEUPS
 

@@ -1,4 +1,4 @@
--- Counts the rows of {{work}} by state; queues.upkeep.stats.StateCounts defines the states. `oldest` is the earliest due
+-- Counts the rows of {{work}} by state; queues.maintenance.stats.StateCounts defines the states. `oldest` is the earliest due
 -- time that has passed for a waiting or retrying message, or NULL. Scans the whole table and takes no row locks.
 CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
     waiting bigint, retrying bigint, delayed bigint, blocked bigint, stopped bigint, in_flight bigint, processed bigint,

@@ -1,4 +1,4 @@
-"""The entries of Celery beat. They only wake workers: `queues.upkeep.periodic` decides what is due."""
+"""The entries of Celery beat. They only wake workers: `queues.maintenance.periodic` decides what is due."""
 
 import json
 from collections.abc import Collection, Sequence

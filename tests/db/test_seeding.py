@@ -8,8 +8,8 @@ from django.db import connection
 
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues.core.outcomes import Cause, FailureReason
+from queues.maintenance.stats import get_stats
 from queues.models import Source
-from queues.upkeep.stats import get_stats
 from tests.support.seeding import loading, seed_letters
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

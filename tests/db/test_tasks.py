@@ -30,9 +30,9 @@ from deadletters.models import (
 )
 from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
+from queues.maintenance import runner
 from queues.models import DueWork
 from queues.tasks import tick
-from queues.upkeep import runner
 from queues.workers.schedule import add_to_beat, create_database_entries
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter

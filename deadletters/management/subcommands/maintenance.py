@@ -11,7 +11,7 @@ from deadletters.management.subcommands.options import add_comment_option
 from deadletters.recovery import restores
 from deadletters.triage.groups.recount import recount
 from deadletters.triage.letters import search
-from queues.upkeep import runner
+from queues.maintenance import runner
 from queues.workers.connections import MAX_RUN_SECONDS
 
 

@@ -31,9 +31,9 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form
 from deadletters.web.common.params import allow_params
 from deadletters.web.queues.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
+from queues.maintenance import stats, stranded
 from queues.models import Destination, SourcePause
 from queues.store.controls import database_now
-from queues.upkeep import stats, stranded
 
 
 @require_permission(permissions.VIEW)

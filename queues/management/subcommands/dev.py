@@ -19,9 +19,9 @@ from queues.core.sources import SOURCES
 from queues.db import require_postgresql
 from queues.drainer import monitoring
 from queues.logs import get_logger
+from queues.maintenance import periodic, runner, ticks
 from queues.management import reloading
 from queues.management.subcommands.drain import drain_until_stopped
-from queues.upkeep import periodic, runner, ticks
 from queues.workers import heartbeat, wakeups
 from queues.workers.connections import connect_for_short_queries
 

@@ -8,7 +8,7 @@ from typing import Any
 from django.core.management.base import BaseCommand
 
 from queues.core.sources import SHORT_NAMES
-from queues.upkeep.stats import get_stats
+from queues.maintenance.stats import get_stats
 
 
 class Command(BaseCommand):

@@ -24,7 +24,7 @@ from deadletters.recovery.plan import Plan
 from queues import NewMessage, publish, send, send_many
 from queues.core.sources import INBOX
 from queues.drainer import drain_inline
-from queues.upkeep.stats import get_stats
+from queues.maintenance.stats import get_stats
 from tests.bench.effects import check_effects
 from tests.bench.harness import execute
 from tests.bench.machines.deployment import WEB_SERVERS, WEBHOOK, WORKERS

@@ -21,7 +21,7 @@ from queues import NewMessage, send_many
 from queues.conf import conf
 from queues.core.sources import INBOX
 from queues.drainer import drain_inline
-from queues.upkeep.stats import get_stats
+from queues.maintenance.stats import get_stats
 from tests.bench.effects import check_effects
 from tests.bench.harness import execute
 from tests.bench.models import Effect

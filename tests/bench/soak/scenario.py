@@ -10,9 +10,9 @@ from django.conf import settings
 from deadletters.models import DeadLetter
 from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX, SOURCES
+from queues.maintenance.stats import get_stats
 from queues.store.counters import Counters, get_counters
 from queues.transports.consumers import open_consumer
-from queues.upkeep.stats import get_stats
 from tests.bench.effects import check_effects
 from tests.bench.models import Effect
 from tests.bench.modes import is_atomic

@@ -17,10 +17,10 @@ from queues import Delay, Terminal, append_event, handles, projects, publish, se
 from queues.core.exceptions import NotReady
 from queues.core.sources import INBOX, OUTBOX, STOPPED_UNTIL
 from queues.drainer import drain_inline
+from queues.maintenance import ticks
 from queues.models import InboxMessage, Stream
 from queues.perspectives import subscribe
 from queues.transports.inbox import InboxTransport
-from queues.upkeep import ticks
 from tests.support.admin_rows import admin_url
 from tests.support.clock import advance
 from tests.support.draining import drain

@@ -10,8 +10,8 @@ from deadletters.connectors import ConnectorError
 from deadletters.connectors.importing.jsonlines import read_batches
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.models import ConnectorState, DeadLetter, OperatorAction
+from queues.maintenance import periodic
 from queues.tasks import tick
-from queues.upkeep import periodic
 from tests.support import shell
 from tests.support.connectors import build_message, recover_and_drain
 from tests.support.factories import create_user

@@ -19,8 +19,8 @@ from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import descriptions, search
 from deadletters.triage.letters.queries import listing
 from queues.db import fetch_value
+from queues.maintenance import runner
 from queues.masking import text as masking
-from queues.upkeep import runner
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.notifications import check_alerts
 from tests.support.waiting import create_policy

@@ -11,8 +11,8 @@ from deadletters.connectors import ConnectorError
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
 from queues import handles
 from queues.core.sources import SOURCES
+from queues.maintenance import periodic
 from queues.models import ServiceInstance
-from queues.upkeep import periodic
 from queues.workers import heartbeat
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
@@ -33,7 +33,7 @@ def test_all_work_runs_whether_or_not_it_is_due():
     result = run("run-scheduled", "--json")
 
     assert result.code == 0, result.out
-    expected = [work.name for work in periodic.get_work()]
+    expected = [work.name for work in periodic.get_periodic_jobs()]
     assert [line["task"] for line in parse_json_lines(result)] == expected
 
 

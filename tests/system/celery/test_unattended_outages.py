@@ -9,7 +9,7 @@ from deadletters import bootstrap
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.models import DeadLetter, PolicyMode, RecoveryStatus
 from queues.core.sources import OUTBOX
-from queues.upkeep import runner
+from queues.maintenance import runner
 from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 from tests.support.notifications import get_gist, receive_mail, receive_webhooks

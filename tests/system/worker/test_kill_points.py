@@ -9,8 +9,8 @@ import pytest
 from deadletters.models import DeadLetter
 from queues import NewMessage, append_event, publish, send, send_many
 from queues.core.outcomes import Cause
+from queues.maintenance.stats import get_stats
 from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveEvent, ServiceInstance, Stream
-from queues.upkeep.stats import get_stats
 from tests.support.workers import expire_leases
 from tests.system.worker.shop.kill_points import DRAINER_POINTS
 

@@ -17,8 +17,8 @@ from deadletters.reports import health, progress
 from deadletters.triage.groups import refingerprint
 from queues import handles
 from queues.drainer import drain_inline
+from queues.maintenance import periodic, runner, ticks
 from queues.models import DueWork, ServiceInstance
-from queues.upkeep import periodic, runner, ticks
 from queues.workers import schedule
 from tests.support.access_table import ACCESS_RULES
 from tests.support.budgets import AMPLE_SECONDS
@@ -174,7 +174,7 @@ def test_paused_and_new_messages_are_not_overdue(page, old_message):
 
 
 def test_activities_name_existing_work():
-    assert set(health.ACTIVITIES) <= {work.name for work in periodic.get_work()}
+    assert set(health.ACTIVITIES) <= {work.name for work in periodic.get_periodic_jobs()}
 
 
 @pytest.mark.sweep

@@ -22,8 +22,8 @@ from deadletters.reports.exports import letters as export_letters
 from deadletters.triage.groups import refingerprint, rollup
 from deadletters.triage.letters import search
 from deadletters.triage.letters.queries import listing, text_search
+from queues.maintenance import periodic
 from queues.masking.text import MASK
-from queues.upkeep import periodic
 from tests.support.api import APIClient
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one

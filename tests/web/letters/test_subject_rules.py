@@ -29,7 +29,7 @@ from deadletters.reports.common_attributes import get_report
 from deadletters.triage.groups import rollup
 from deadletters.triage.letters import search
 from deadletters.triage.letters.services import purge_letters, retention
-from queues.upkeep import periodic
+from queues.maintenance import periodic
 from tests.support.admin_rows import admin_url
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector

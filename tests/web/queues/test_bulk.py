@@ -23,9 +23,9 @@ from queues import (
     send_many,
 )
 from queues.core.dead_letters import CONNECTOR_PREFIX
+from queues.maintenance.stats import get_stats
 from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, Stream
 from queues.perspectives import subscribe
-from queues.upkeep.stats import get_stats
 from tests.db.alerts.conftest import timeline as timeline
 from tests.support.draining import drain
 from tests.support.factories import create_user

@@ -13,9 +13,9 @@ from deadletters.triage.queues import services
 from deadletters.triage.queues.queries import body_search, lanes
 from queues import Delay, Subject, append_event, attribute, handles, projects, publish, send
 from queues.core.payloads import PayloadLimits
+from queues.maintenance.stats import get_stats
 from queues.models import Destination, InboxMessage, SourcePause
 from queues.perspectives import subscribe
-from queues.upkeep.stats import get_stats
 from tests.support.clock import advance
 from tests.support.draining import drain
 from tests.support.factories import NOON, create_letter, create_user

@@ -12,9 +12,9 @@ from deadletters.triage.queues.queries.messages import MessagePage, get_first_me
 from deadletters.triage.queues.queries.pauses import LANE_FIELDS
 from queues.core.messages import find_stream_ids
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES
+from queues.maintenance import stats
 from queues.masking.text import mask_text
 from queues.models import Source, StoredEvent
-from queues.upkeep import stats
 
 
 class Lookup(NamedTuple):

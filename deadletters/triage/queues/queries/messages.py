@@ -25,6 +25,7 @@ from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.registry import Handler, registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
+from queues.maintenance import stats
 from queues.masking.text import mask_and_truncate
 from queues.models import (
     CircuitState,
@@ -39,7 +40,6 @@ from queues.models import (
 )
 from queues.models.messages import MODELS
 from queues.store.controls import database_now
-from queues.upkeep import stats
 
 COUNT_CAP = 10_000
 PAYLOAD_COUNT_CAP = 1_000

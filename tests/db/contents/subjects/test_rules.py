@@ -18,8 +18,8 @@ from deadletters.triage.groups import rollup
 from deadletters.triage.letters import services
 from queues import Subject, attribute, handles, hooks, on_dead_letter, send
 from queues.db import fetch_all
+from queues.maintenance import periodic
 from queues.models import InboxMessage
-from queues.upkeep import periodic
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.draining import drain
 from tests.support.factories import create_letter

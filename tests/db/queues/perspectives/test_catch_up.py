@@ -10,12 +10,12 @@ from django.core.serializers.base import DeserializedObject
 from queues import append_event, read_stream
 from queues.core.sources import PERSPECTIVES
 from queues.drainer import drain_inline
+from queues.maintenance.polling import find_due_sources
 from queues.models import PerspectiveSubscription, ServiceInstance, StoredEvent
 from queues.perspectives import catch_up
 from queues.perspectives.status import State
 from queues.setup.checks import check_subscriptions
 from queues.testing import drain
-from queues.upkeep.polling import find_due_sources
 from tests.support.locking import open_connection
 from tests.support.read_models import REFUND, SALE, get_status, sell, sell_with_sql
 

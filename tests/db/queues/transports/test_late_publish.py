@@ -11,9 +11,9 @@ from queues.core.exceptions import PublishUnconfirmed
 from queues.core.sources import OUTBOX, Queue
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains
+from queues.maintenance.stats import get_stats
 from queues.models import OutboxMessage
 from queues.transports.inbox import InboxTransport
-from queues.upkeep.stats import get_stats
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.editing import edit
 from tests.support.factories import create_user

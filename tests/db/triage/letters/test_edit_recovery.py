@@ -12,7 +12,7 @@ from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from deadletters.triage.letters.queries import listing, timeline
 from deadletters.triage.letters.queries.detail import get_letter
 from queues import Terminal, handles, send
-from queues.upkeep import deduplication
+from queues.maintenance import deduplication
 from tests.support.draining import drain
 from tests.support.editing import edit, restore, set_raw
 from tests.support.factories import create_letter

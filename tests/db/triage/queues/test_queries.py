@@ -9,8 +9,8 @@ from django.utils import timezone
 
 from deadletters.base.filters import InboxFilter, StreamFilter
 from deadletters.triage.queues.queries import depth, detail, messages, streams, workers
+from queues.maintenance.stats import get_stats
 from queues.models import Destination, InboxMessage, SourcePause, Stream
-from queues.upkeep.stats import get_stats
 from tests.support.isolation import fresh_tables
 from tests.support.queued import (
     create_message,

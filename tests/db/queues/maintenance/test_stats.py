@@ -14,11 +14,11 @@ from deadletters.lifecycle.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL, Queue
+from queues.maintenance import stats
+from queues.maintenance.stats import StateCounts
 from queues.models import CounterDelta, Destination, SourcePause, Stream
 from queues.perspectives import subscribe
 from queues.store import claims
-from queues.upkeep import stats
-from queues.upkeep.stats import StateCounts
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
 

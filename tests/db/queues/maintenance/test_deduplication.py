@@ -6,9 +6,9 @@ import pytest
 
 from deadletters.models import DeadLetter
 from queues import Terminal, handles, send
+from queues.maintenance import deduplication
 from queues.models import SeenMessage
 from queues.tasks import cleanup
-from queues.upkeep import deduplication
 from tests.support.draining import drain
 
 pytestmark = pytest.mark.django_db

@@ -9,9 +9,9 @@ import pytest
 from django.db.models import Q
 from django.db.models.functions import Now
 
+from queues.maintenance import periodic, runner
+from queues.maintenance.periodic import PeriodicJob
 from queues.models import DueWork
-from queues.upkeep import periodic, runner
-from queues.upkeep.periodic import Work
 from tests.support.workers import TIMEOUT, eventually, expire_leases
 
 pytestmark = pytest.mark.django_db
@@ -29,7 +29,7 @@ def add_work(monkeypatch, calls):
     monkeypatch.setattr(periodic, "PROVIDERS", [lambda: works])
 
     def add(name, minutes=1, function=lambda: None, **options):
-        works.append(Work(name=name, function=lambda: calls.append(name) or function(), **options))
+        works.append(PeriodicJob(name=name, function=lambda: calls.append(name) or function(), **options))
         DueWork.objects.create(name=name, due_at=Now() - timedelta(minutes=minutes))
 
     return add

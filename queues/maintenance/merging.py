@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from queues.upkeep.ticks import TICK_PRECISION
+from queues.maintenance.ticks import TICK_PRECISION
 from queues.workers import schedule, wakeups
 
 MAX_EMPTY_DRAINS = 10

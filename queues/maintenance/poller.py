@@ -16,7 +16,7 @@ from django.db import OperationalError
 from queues.conf import conf
 from queues.core.sources import SOURCES
 from queues.logs import get_logger
-from queues.upkeep import merging, periodic, polling, runner
+from queues.maintenance import merging, periodic, polling, runner
 from queues.workers import schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
 

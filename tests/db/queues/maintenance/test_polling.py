@@ -14,10 +14,10 @@ from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.drainer import DrainReport
 from queues.drainer.threads import Threads
+from queues.maintenance import merging, polling
+from queues.maintenance.polling import find_due_sources
 from queues.models import Destination, InboxMessage, PendingWakeup, ServiceInstance, SourcePause
 from queues.perspectives import subscribe
-from queues.upkeep import merging, polling
-from queues.upkeep.polling import find_due_sources
 from tests.support.queued import create_worker
 
 pytestmark = pytest.mark.django_db

@@ -23,9 +23,9 @@ from django.db.models.functions import Greatest, Now
 from queues.conf import conf
 from queues.db import use_unpooled_connection
 from queues.logs import get_logger
+from queues.maintenance.periodic import NothingDone, PeriodicJobState, find_due
 from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
-from queues.upkeep.periodic import NothingDone, WorkState, find_due
 from queues.workers import schedule, wakeups
 from queues.workers.connections import (
     MAX_RUN_SECONDS,
@@ -46,7 +46,7 @@ class Outcome(Enum):
     """How an attempt to run a piece of periodic work has ended."""
 
     SUCCEEDED = auto()
-    """The function returned, or did not have to be called because of `Work.only_if_needed`."""
+    """The function returned, or did not have to be called because of `PeriodicJob.only_if_needed`."""
     FAILED = auto()
     """The function raised an exception, or the work's row could not be updated."""
     NOTHING_DONE = auto()
@@ -81,7 +81,9 @@ def start_due_work(
     return start_runs(states, ignore_connection_limit=everything, patience=patience)
 
 
-def start_runs(states: Sequence[WorkState], *, ignore_connection_limit: bool = False, patience: float = 1) -> Runs:
+def start_runs(
+    states: Sequence[PeriodicJobState], *, ignore_connection_limit: bool = False, patience: float = 1
+) -> Runs:
     """Run work in order, on another thread. Inside a transaction, it runs on this thread.
 
     Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread. If
@@ -90,7 +92,7 @@ def start_runs(states: Sequence[WorkState], *, ignore_connection_limit: bool = F
     Args:
         ignore_connection_limit: Leave no work for later. This is for a command, which has no next poll.
     """
-    runs: Runs = {state.work.name: Future() for state in states}
+    runs: Runs = {state.job.name: Future() for state in states}
     waiting = deque(states)
     if connection.in_atomic_block:
         _run_each(waiting, runs)
@@ -149,27 +151,27 @@ def get_unfinished(max_age_seconds: float) -> list[Future[RunResult]]:
     return [run for run, start in list(_running.values()) if time.monotonic() - start < max_age_seconds]
 
 
-def _run_within_connection_limit(waiting: deque[WorkState], runs: Runs) -> None:
+def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -> None:
     """Run the waiting work. If slow work occupies the connections for that, run only the urgent work."""
     with suppress(NoFreeConnection), connect_for_periodic_work():
         _run_each(waiting, runs)
 
-    urgent: deque[WorkState] = deque()
+    urgent: deque[PeriodicJobState] = deque()
     for state in _take_each(waiting):
-        if state.work.is_urgent:
+        if state.job.is_urgent:
             urgent.append(state)
         else:
-            runs[state.work.name].set_result(RunResult(Outcome.NO_CONNECTION))
+            runs[state.job.name].set_result(RunResult(Outcome.NO_CONNECTION))
     try:
         if urgent:
             with suppress(NoFreeConnection), connect_for_short_queries():
                 _run_without_renewals(urgent, runs)
     finally:
         for state in urgent:  # Only work that has not started remains.
-            runs[state.work.name].set_result(RunResult(Outcome.NO_CONNECTION))
+            runs[state.job.name].set_result(RunResult(Outcome.NO_CONNECTION))
 
 
-def _run_without_renewals(waiting: deque[WorkState], runs: Runs) -> None:
+def _run_without_renewals(waiting: deque[PeriodicJobState], runs: Runs) -> None:
     """Run work on the connection that renews leases. Long leases keep other processes from taking over meanwhile."""
     slow_work = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
     slow_work.update(lease_expiry=Now() + UNRENEWED_LEASE)
@@ -177,16 +179,16 @@ def _run_without_renewals(waiting: deque[WorkState], runs: Runs) -> None:
     slow_work.update(lease_expiry=Now() + LEASE)
 
 
-def _take_each(waiting: deque[WorkState]) -> Iterator[WorkState]:
+def _take_each(waiting: deque[PeriodicJobState]) -> Iterator[PeriodicJobState]:
     """Remove and yield the waiting work. Other threads may be taking from the same deque."""
     with suppress(IndexError):
         while True:
             yield waiting.popleft()
 
 
-def _run_each(waiting: deque[WorkState], runs: Runs, *, lease: timedelta | None = None) -> None:
+def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta | None = None) -> None:
     for state in _take_each(waiting):
-        name = state.work.name
+        name = state.job.name
         result = RunResult(Outcome.ALREADY_STARTED)
         entry = (runs[name], time.monotonic())
         if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
@@ -199,9 +201,9 @@ def _run_each(waiting: deque[WorkState], runs: Runs, *, lease: timedelta | None 
         runs[name].set_result(result)
 
 
-def _run(state: WorkState, lease: timedelta) -> RunResult:
+def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     """Take the lease, run the work and record the result."""
-    work, started_at = state.work, state.now
+    work, started_at = state.job, state.now
     rows = DueWork.objects.filter(name=work.name)
     # Compare-and-swap: an update of `unchanged` matches no row if another process has started the work since the poll.
     unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)

@@ -11,7 +11,7 @@ from functools import partial
 from queues import hooks, perspectives
 from queues.conf import conf
 from queues.drainer.crash_recovery import recover_crashed_drains
-from queues.upkeep import poller, polling, runner, ticks
+from queues.maintenance import poller, polling, runner, ticks
 from queues.workers import capacity, heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_for_short_queries
 

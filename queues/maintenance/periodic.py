@@ -1,6 +1,6 @@
 """Define the periodic work, and decide which work is due.
 
-Due times are rows of `DueWork`, so it does not matter which process asks, how often or how late. `queues.upkeep.runner`
+Due times are rows of `DueWork`, so it does not matter which process asks, how often or how late. `runner`
 runs the work that `find_due` returns.
 """
 
@@ -24,7 +24,7 @@ class NothingDone(Exception):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Work:
+class PeriodicJob:
     """A piece of periodic work. It must be safe to repeat and to interrupt.
 
     Attributes:
@@ -48,15 +48,15 @@ class Work:
     is_urgent: bool = False
 
 
-PROVIDERS: list[Callable[[], Iterable[Work]]] = []
+PROVIDERS: list[Callable[[], Iterable[PeriodicJob]]] = []
 """Functions that list the periodic work of an app. Apps extend this list while Django starts."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class WorkState:
+class PeriodicJobState:
     """A piece of work and its row at the database time `now`. `timetable` is that of its beat entry, if it has one."""
 
-    work: Work
+    job: PeriodicJob
     row: DueWork
     now: datetime
     is_needed: bool
@@ -95,28 +95,28 @@ class WorkState:
     def _get_time_after(self, last_run_at: datetime | None) -> datetime | None:
         if self.timetable:
             return self.timetable.get_next_time(last_run_at, since=self.row.created_at, now=self.now)
-        return last_run_at + timedelta(seconds=self.work.seconds) if last_run_at else self.row.created_at
+        return last_run_at + timedelta(seconds=self.job.seconds) if last_run_at else self.row.created_at
 
 
-def get_work() -> list[Work]:
+def get_periodic_jobs() -> list[PeriodicJob]:
     """Return the periodic work of all apps."""
     return [work for provider in PROVIDERS for work in provider()]
 
 
 def create_rows() -> None:
     """Create the missing rows. New work is due at once, unless its beat entry has a crontab."""
-    DueWork.objects.bulk_create([DueWork(name=work.name) for work in get_work()], ignore_conflicts=True)
+    DueWork.objects.bulk_create([DueWork(name=work.name) for work in get_periodic_jobs()], ignore_conflicts=True)
 
 
-def get_states(works: Sequence[Work] | None = None) -> list[WorkState]:
+def get_states(works: Sequence[PeriodicJob] | None = None) -> list[PeriodicJobState]:
     """Return the state of each piece of work that has a row. Makes one query, and one for each beat entry."""
-    works = get_work() if works is None else works
+    works = get_periodic_jobs() if works is None else works
     conditions = [When(Q(name=work.name) & work.is_needed(), then=True) for work in works if work.is_needed]
     queryset = DueWork.objects.annotate(now=Now(), is_needed=Case(*conditions, default=False))
     rows = {row.name: row for row in queryset}
     return [
-        WorkState(
-            work=work,
+        PeriodicJobState(
+            job=work,
             row=row,
             now=row.now,
             is_needed=row.is_needed,
@@ -134,7 +134,7 @@ def make_due(name: str) -> None:
 
 def find_due(
     celery_queues: Collection[str] | None = None, *, beside_handlers: bool = False, everything: bool = False
-) -> list[WorkState]:
+) -> list[PeriodicJobState]:
     """Return the work that is due and not running, starting with the work that has waited longest.
 
     Args:
@@ -144,7 +144,7 @@ def find_due(
     """
     works = [
         work
-        for work in get_work()
+        for work in get_periodic_jobs()
         if celery_queues is None or work.role is None or conf().get_celery_queue(work.role) in celery_queues
     ]
     states = get_states(works)
@@ -160,7 +160,7 @@ def find_due(
     return sorted(due, key=_get_start_of_wait)
 
 
-def _get_start_of_wait(state: WorkState) -> datetime:
+def _get_start_of_wait(state: PeriodicJobState) -> datetime:
     # Nothing records when work became needed. If that counted as now, work with a backlog would always come before it.
     if state.is_needed and state.row.started_at:
         return state.row.started_at
