@@ -15,7 +15,7 @@ from deadletters.alerts.incidents.check import forget_notifications
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.base import permissions
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.conf import conf
 from deadletters.models import AlertKind, AlertRule
 from deadletters.models.letters import TYPE_PREFIX

@@ -25,7 +25,7 @@ from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, UnreadableBody
 from deadletters.base.requests import FORM_TYPES, check_body
-from deadletters.base.rights import explain_refusal, get_allowed_sources
+from deadletters.base.source_permissions import explain_refusal, get_allowed_sources
 from deadletters.triage.letters.services import ChangeSet
 from queues.admin import base as queues_admin
 

@@ -18,7 +18,7 @@ from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange, add_service_error
-from deadletters.base.rights import describe_sources
+from deadletters.base.source_permissions import describe_sources
 from deadletters.lifecycle.transitions import Cancellation
 from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
 from deadletters.recovery.policies import services as policies

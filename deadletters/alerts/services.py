@@ -14,7 +14,7 @@ from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, add_source, 
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.alerts.findings import EMERGENCY, NO_ACTION, RESOLVED, Finding, build_notification, summarize
 from deadletters.alerts.incidents.check import BEAT, check_incidents
-from deadletters.base.rights import AllowedSources, describe_sources
+from deadletters.base.source_permissions import AllowedSources, describe_sources
 from deadletters.base.timeouts import statement_timeout
 from deadletters.conf import conf
 from deadletters.connectors.celery import reception

@@ -19,7 +19,7 @@ from rest_framework import exceptions
 from rest_framework.settings import api_settings
 
 from deadletters.base.exceptions import StaleChange, UnreadableBody, error_message
-from deadletters.base.rights import SourceDenied
+from deadletters.base.source_permissions import SourceDenied
 from deadletters.base.timeouts import is_timeout
 from deadletters.common.json_text import dump_json
 from deadletters.erasure import services as erasure

@@ -22,7 +22,7 @@ from django.db.models.functions import Left, Now
 from django.http import HttpRequest
 
 from deadletters.base.requests import get_client_address
-from deadletters.base.rights import SourceDenied, explain_refusal, explain_selection_refusal
+from deadletters.base.source_permissions import SourceDenied, explain_refusal, explain_selection_refusal
 from deadletters.common.text import make_storable
 from deadletters.models import AuditText, DeadLetter, OperatorAction, TokenName
 from deadletters.models.activity import NAME_PREFIX

@@ -21,7 +21,7 @@ from psycopg.errors import DeadlockDetected
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import field_error
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.base.timeouts import is_timeout, statement_timeout
 from deadletters.common.text import is_storable_text
 from deadletters.conf import conf

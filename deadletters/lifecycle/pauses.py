@@ -10,7 +10,7 @@ from datetime import datetime
 from django.db.models import QuerySet
 from django.dispatch import Signal
 
-from deadletters.base.rights import AllowedSources
+from deadletters.base.source_permissions import AllowedSources
 from queues.db import execute, fetch_value
 from queues.models import SourcePause
 from queues.models.controls import RECOVERY

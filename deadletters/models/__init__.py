@@ -43,8 +43,8 @@ from deadletters.models.recovery import (
     RunKind,
     RunState,
 )
-from deadletters.models.rights import SourceLimit
 from deadletters.models.search import IndexVersion, LetterSearchEntry
+from deadletters.models.source_limits import SourceLimit
 from deadletters.models.sources import Poller, RemoteSource, SourceToken, SourceWorker, TaskCount
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectSettings
 

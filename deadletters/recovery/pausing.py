@@ -21,7 +21,7 @@ from deadletters.base import permissions, wakeups
 from deadletters.base.exceptions import field_error
 from deadletters.base.filters import get_source_table
 from deadletters.base.filters.selection import MAX_SELECTED, Letters
-from deadletters.base.rights import describe_sources, get_allowed_sources
+from deadletters.base.source_permissions import describe_sources, get_allowed_sources
 from deadletters.common.text import make_storable
 from deadletters.lifecycle.pauses import ALL_SOURCES, get_paused_sources, get_recovery_pauses, lock_pauses
 from deadletters.lifecycle.rules import RECOVERING

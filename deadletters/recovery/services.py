@@ -26,7 +26,7 @@ from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, a
 from deadletters.base import permissions, wakeups
 from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.base.filters.selection import BuildRetry, Letters, Matching, Scope
-from deadletters.base.rights import describe_sources, get_allowed_sources
+from deadletters.base.source_permissions import describe_sources, get_allowed_sources
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common.text import make_storable
 from deadletters.connectors import destinations

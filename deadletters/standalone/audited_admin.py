@@ -19,7 +19,7 @@ from django_celery_beat import admin as beat_admin
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
 
 from deadletters.audit import log
-from deadletters.base.rights import describe_sources
+from deadletters.base.source_permissions import describe_sources
 from deadletters.common.text import truncate
 from deadletters.models import SourceLimit
 from queues.maintenance import periodic

@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.base import permissions
 from deadletters.base.display.sections import Section, load_section
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.lifecycle.pauses import ALL_SOURCES
 from deadletters.recovery import pausing
 from deadletters.reports.health import Activity, Health

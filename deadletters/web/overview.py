@@ -14,7 +14,7 @@ from deadletters.audit.queries import get_actions_by_others
 from deadletters.base import permissions
 from deadletters.base.display import visits
 from deadletters.base.display.sections import load_section
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.models import DeadLetter
 from deadletters.reports import backlog
 from deadletters.reports import overview as queries

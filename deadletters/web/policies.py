@@ -16,7 +16,7 @@ from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import StaleChange
 from deadletters.base.labels import display_name
 from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER, VIEW
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.lifecycle.rules import ORDINARY_CAUSES
 from deadletters.lifecycle.schedule import is_recovery_enabled
 from deadletters.models import RecoveryPolicy

@@ -21,7 +21,7 @@ from django.views.decorators.http import require_POST, require_safe
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
 from deadletters.base.fields import ReasonField
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.conf import conf
 from deadletters.connectors.remote import services

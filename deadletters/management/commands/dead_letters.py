@@ -10,7 +10,7 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
 from deadletters.base.exceptions import DeadLettersError, StaleChange, error_message
-from deadletters.base.rights import SourceDenied
+from deadletters.base.source_permissions import SourceDenied
 from deadletters.management.subcommands import (
     edit,
     erase,

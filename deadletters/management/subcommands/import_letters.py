@@ -14,7 +14,7 @@ from tqdm import tqdm
 
 from deadletters.audit import log
 from deadletters.base import permissions
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.connectors import Connector, ConnectorError
 from deadletters.connectors.importing import importer, jsonlines
 from deadletters.connectors.importing.salvage import store_or_salvage

@@ -9,7 +9,7 @@ from django.template.defaultfilters import pluralize
 from deadletters.audit.log import authorize_ignoring_limits, authorize_selection
 from deadletters.base import permissions
 from deadletters.base.filters.fields import TimeField
-from deadletters.base.rights import describe_sources, get_allowed_sources
+from deadletters.base.source_permissions import describe_sources, get_allowed_sources
 from deadletters.erasure.reports import classify
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (

@@ -12,7 +12,7 @@ from django.template.defaultfilters import pluralize
 from deadletters.audit.log import authorize_ignoring_limits, authorize_letter
 from deadletters.base import permissions
 from deadletters.base.filters.selection import Letters, Matching, Scope
-from deadletters.base.rights import SourceDenied, explain_refusal
+from deadletters.base.source_permissions import SourceDenied, explain_refusal
 from deadletters.connectors import destinations
 from deadletters.contents.payloads.patches import Patch
 from deadletters.contents.payloads.secrets import get_masked_warnings

@@ -9,7 +9,7 @@ from uuid import UUID
 from django.core.exceptions import ValidationError
 
 from deadletters.base.filters import DISPOSITIONS
-from deadletters.base.rights import SourceDenied
+from deadletters.base.source_permissions import SourceDenied
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
 from deadletters.management.subcommands.options import add_comment_option, add_removed_option
 from deadletters.models import DeadLetter

@@ -17,7 +17,7 @@ from deadletters.base.digests import get_digest
 from deadletters.base.exceptions import StaleChange
 from deadletters.base.labels import display_name
 from deadletters.base.permissions import ADD_POLICY, CHANGE_POLICY, DELETE_POLICY, RECOVER
-from deadletters.base.rights import SourceDenied, get_allowed_sources
+from deadletters.base.source_permissions import SourceDenied, get_allowed_sources
 from deadletters.lifecycle.policies.apply import enqueue_policy_update, lock_policies
 from deadletters.lifecycle.policies.queries import PolicyScope
 from deadletters.lifecycle.policies.simulate import PolicyChange, apply_change, simulate

@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.base.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
 from deadletters.base.filters.selection import Matching, parse_scope
-from deadletters.base.rights import describe_sources
+from deadletters.base.source_permissions import describe_sources
 from deadletters.contents.errors.error_lines import mask_error_line
 from deadletters.contents.payloads.page_errors import hide_in_letter_errors
 from deadletters.models import (

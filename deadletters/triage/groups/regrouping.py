@@ -8,7 +8,7 @@ order:
 from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
-from deadletters.base.rights import combine_sources
+from deadletters.base.source_permissions import combine_sources
 from deadletters.models import (
     UNRESOLVED,
     Alert,

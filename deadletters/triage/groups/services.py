@@ -12,7 +12,7 @@ from django.db.models.functions import Now
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.exceptions import StaleChange
-from deadletters.base.rights import combine_sources, get_allowed_sources
+from deadletters.base.source_permissions import combine_sources, get_allowed_sources
 from deadletters.lifecycle.policies import apply
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.triage.groups import regrouping, shared_holds

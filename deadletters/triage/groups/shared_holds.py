@@ -11,7 +11,7 @@ from django.db.models import QuerySet
 from django.db.models.functions import Now
 
 from deadletters.audit import log
-from deadletters.base.rights import combine_sources
+from deadletters.base.source_permissions import combine_sources
 from deadletters.lifecycle.policies import apply
 from deadletters.models import Disposition, FailureGroup, GroupFingerprint, GroupHour, GroupState
 from deadletters.triage.groups import regrouping

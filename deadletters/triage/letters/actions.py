@@ -14,7 +14,7 @@ from deadletters.base import permissions
 from deadletters.base.exceptions import reason_required
 from deadletters.base.filters.letters import STATUSES
 from deadletters.base.labels import get_label
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.lifecycle.rules import GIVEN_UP, HELD, OPEN, RECOVERING, REDELIVERED, Event, get_statuses
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.triage.letters import reopening

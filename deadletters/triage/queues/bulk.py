@@ -30,7 +30,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.base import permissions
 from deadletters.base.filters import MessageFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.common.text import make_storable
 from deadletters.lifecycle.rules import RECOVERING
 from deadletters.lifecycle.transitions import ignore_etas

@@ -10,7 +10,7 @@ from django.http import HttpRequest
 from deadletters.base import permissions
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.base import ListFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.client.replay.exports import is_task, may_be_pickle
 from deadletters.common.calls import read_arguments
 from deadletters.connectors.base import SourceKind

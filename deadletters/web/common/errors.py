@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit.log import record_denied
 from deadletters.base import permissions
 from deadletters.base.exceptions import UnreadableBody
-from deadletters.base.rights import SourceDenied
+from deadletters.base.source_permissions import SourceDenied
 from deadletters.web.common.http import get_parent_page, wants_fragment
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"

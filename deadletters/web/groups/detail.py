@@ -18,7 +18,7 @@ from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import StaleChange, error_message
 from deadletters.base.filters import AuditFilter, LetterFilter
-from deadletters.base.rights import explain_selection_refusal, get_allowed_sources
+from deadletters.base.source_permissions import explain_selection_refusal, get_allowed_sources
 from deadletters.conf import conf
 from deadletters.models import FailureGroup
 from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs

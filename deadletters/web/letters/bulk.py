@@ -24,7 +24,7 @@ from deadletters.base.fields import LocalDateTimeField, ReasonField
 from deadletters.base.filters import AuditFilter
 from deadletters.base.filters.selection import Matching
 from deadletters.base.labels import letter_count
-from deadletters.base.rights import explain_refusal, get_allowed_sources
+from deadletters.base.source_permissions import explain_refusal, get_allowed_sources
 from deadletters.lifecycle.rules import RECOVERING
 from deadletters.models import DeadLetter
 from deadletters.triage.groups.queries.filter_objects import get_filter_objects

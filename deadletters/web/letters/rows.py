@@ -18,7 +18,7 @@ from django_htmx.http import HttpResponseClientRedirect
 
 from deadletters.base.exceptions import StaleChange, error_message
 from deadletters.base.filters import LetterFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.models import DeadLetter
 from deadletters.triage.letters import services
 from deadletters.triage.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action

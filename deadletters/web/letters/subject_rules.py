@@ -17,7 +17,7 @@ from django.views.decorators.http import require_http_methods
 from deadletters.audit import log
 from deadletters.base import permissions
 from deadletters.base.labels import display_name, source_label
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.common.text import escape_controls
 from deadletters.contents.payloads.letters import mask_letter, with_contents
 from deadletters.contents.subjects import fields as subject_fields

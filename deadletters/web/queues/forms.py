@@ -8,7 +8,7 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.base.fields import LocalDateTimeField, ReasonField
-from deadletters.base.rights import AllowedSources
+from deadletters.base.source_permissions import AllowedSources
 from deadletters.triage.queues.bulk import PERMISSIONS
 from deadletters.triage.queues.pauses import MAX_LANE_LENGTH, get_affected_sources
 from deadletters.triage.queues.queries.usage import list_shown_queues

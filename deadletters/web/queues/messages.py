@@ -21,7 +21,7 @@ from deadletters.audit.descriptions import FieldChange
 from deadletters.base import permissions
 from deadletters.base.digests import get_digest
 from deadletters.base.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.triage.letters.queries import timeline
 from deadletters.triage.queues import bulk, services
 from deadletters.triage.queues.pauses import get_affected_sources

@@ -18,7 +18,7 @@ from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import AlreadyPaused
 from deadletters.base.filters import StreamFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.recovery.queries import build_retries
 from deadletters.triage.letters.queries.released import StreamKey, find_released_messages
 from deadletters.triage.queues import pauses, services, subscriptions

@@ -10,7 +10,7 @@ from django.utils import timezone
 from deadletters.base import permissions
 from deadletters.base.filters import ItemFilter, LetterFilter
 from deadletters.base.filters.selection import Matching, parse_scope
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunState
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs

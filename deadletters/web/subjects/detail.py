@@ -15,7 +15,7 @@ from deadletters.base import permissions
 from deadletters.base.display.sections import load_section
 from deadletters.base.exceptions import error_message
 from deadletters.base.filters import Cursor, LetterFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.contents.subjects.queries import (
     get_subject_key,
     list_subject_queues,

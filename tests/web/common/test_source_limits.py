@@ -17,7 +17,7 @@ from deadletters.alerts.conditions import find_spikes
 from deadletters.base.filters import LetterFilter
 from deadletters.base.filters.selection import Letters, Matching
 from deadletters.base.permissions import EDIT_PAYLOAD, PURGE, RECOVER, TRIAGE, VIEW
-from deadletters.base.rights import SourceDenied, get_allowed_sources
+from deadletters.base.source_permissions import SourceDenied, get_allowed_sources
 from deadletters.contents.payloads.patches import Patch
 from deadletters.models import (
     AlertRule,
@@ -68,7 +68,7 @@ _numbers = count()
 
 
 def join(user: User, sources: list[str] | None, *permissions: str) -> User:
-    """Add a user to a new group that has the permissions, or all of them. Return the user without cached rights."""
+    """Add a user to a new group that has the permissions, or all of them. Return the user with an empty cache."""
     group = Group.objects.create(name=f"team {next(_numbers)}")
     granted = Permission.objects.filter(content_type__app_label__in=["deadletters", "queues"])
     codenames = [name.partition(".")[2] for name in (VIEW, *permissions)]

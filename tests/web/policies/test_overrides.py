@@ -3,7 +3,7 @@
 import pytest
 from django.contrib.auth.models import Group
 
-from deadletters.base.rights import SourceDenied
+from deadletters.base.source_permissions import SourceDenied
 from deadletters.models import RecoveryPolicy, SourceLimit
 from deadletters.recovery.policies.order import overlap
 from deadletters.recovery.policies.services import delete_policy, move_policy, save_policy

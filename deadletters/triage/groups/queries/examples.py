@@ -5,7 +5,7 @@ from django.http import QueryDict
 from django.utils import timezone
 
 from deadletters.base.filters import LetterFilter
-from deadletters.base.rights import AllowedSources
+from deadletters.base.source_permissions import AllowedSources
 from deadletters.models import DeadLetter
 from deadletters.triage.letters.queries import listing
 from deadletters.triage.letters.queries.sources import get_filter_value

@@ -17,7 +17,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_selection
 from deadletters.base.exceptions import field_error
 from deadletters.base.filters.selection import Letters, Matching
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.common.text import make_storable
 from deadletters.connectors.remote.services import revoke_tokens
 from deadletters.lifecycle.transitions import Cancellation

@@ -12,7 +12,12 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_ignoring_limits, authorize_selection
-from deadletters.base.rights import SourceDenied, explain_refusal, explain_selection_refusal, get_allowed_sources
+from deadletters.base.source_permissions import (
+    SourceDenied,
+    explain_refusal,
+    explain_selection_refusal,
+    get_allowed_sources,
+)
 from deadletters.common.text import make_storable
 from deadletters.contents.subjects.queries import get_subject_key, list_subject_queues, select_subject_letters
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note

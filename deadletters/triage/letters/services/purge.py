@@ -14,7 +14,7 @@ from django.utils.translation import gettext_noop
 from deadletters.audit.log import authorize_selection, record_many
 from deadletters.base.exceptions import StaleChange, field_error
 from deadletters.base.filters import Cursor, LetterFilter
-from deadletters.base.rights import get_allowed_sources
+from deadletters.base.source_permissions import get_allowed_sources
 from deadletters.contents.subjects.holds import purge_unless_held
 from deadletters.models import UNRESOLVED, DeadLetter, RecoveryStatus
 from deadletters.triage.letters.actions import ACTIONS

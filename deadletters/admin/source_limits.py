@@ -12,7 +12,7 @@ from django.http import HttpRequest, HttpResponse
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.base.permissions import AUDIT_ACCOUNTS
-from deadletters.base.rights import describe_sources
+from deadletters.base.source_permissions import describe_sources
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.models import SourceCount, SourceLimit
 from queues.core.sources import BROKER, SOURCES

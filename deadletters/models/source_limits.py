@@ -1,4 +1,4 @@
-"""The limits of auth groups. See `deadletters.base.rights`."""
+"""The limits of auth groups. See `deadletters.base.source_permissions`."""
 
 from django.contrib.auth.models import Group
 from django.contrib.postgres.fields import ArrayField

@@ -5,7 +5,7 @@ from typing import Any
 
 from django import template
 
-from deadletters.base import rights
+from deadletters.base import source_permissions
 from deadletters.base.filters import STATUSES, LetterFilter
 from deadletters.reports.backlog import BacklogRow
 from deadletters.triage.groups.queries.group_rows import GroupRow
@@ -13,17 +13,17 @@ from deadletters.triage.queues.pauses import get_affected_sources
 
 register = template.Library()
 register.filter("affected_sources", get_affected_sources)
-register.filter("describe_sources", rights.describe_sources)
-register.filter("covers", rights.AllowedSources.covers)
+register.filter("describe_sources", source_permissions.describe_sources)
+register.filter("covers", source_permissions.AllowedSources.covers)
 
 
 @register.filter
-def sources_for(user: Any, permission: str) -> rights.AllowedSources:
-    return rights.get_allowed_sources(user, permission)
+def sources_for(user: Any, permission: str) -> source_permissions.AllowedSources:
+    return source_permissions.get_allowed_sources(user, permission)
 
 
 @register.filter
-def may_match(allowed: rights.AllowedSources, filters: LetterFilter) -> bool:
+def may_match(allowed: source_permissions.AllowedSources, filters: LetterFilter) -> bool:
     """Return False if the filter can select no letter of the allowed sources."""
     return filters.source_table in allowed if filters.source_table else bool(allowed)
 
@@ -31,7 +31,7 @@ def may_match(allowed: rights.AllowedSources, filters: LetterFilter) -> bool:
 @register.simple_tag(takes_context=True)
 def count_permitted(context: template.Context, row: GroupRow | BacklogRow, status: str, permission: str) -> int:
     """Count the letters of a row that have a status, such as "open", and for which the user has a permission."""
-    allowed = rights.get_allowed_sources(context["request"].user, permission)
+    allowed = source_permissions.get_allowed_sources(context["request"].user, permission)
     by_source = row.all_sources.by_source
     sources = [row.source] if row.source else by_source
     return sum(by_source.get(source, {}).get(STATUSES[status], 0) for source in sources if source in allowed)
@@ -40,7 +40,7 @@ def count_permitted(context: template.Context, row: GroupRow | BacklogRow, statu
 @register.simple_tag(takes_context=True)
 def may_act_on(context: template.Context, row: GroupRow, *permissions: str) -> bool:
     """Return True if the user has all of the permissions for one of the sources of a row's letters."""
-    allowed = rights.get_allowed_sources(context["request"].user, *permissions)
+    allowed = source_permissions.get_allowed_sources(context["request"].user, *permissions)
     return any(source in allowed and row.source in (None, source) for source in row.all_sources.by_source)
 
 
@@ -48,5 +48,7 @@ def may_act_on(context: template.Context, row: GroupRow, *permissions: str) -> b
 def refusal(context: template.Context, sources: Iterable[str] | str | None, *permissions: str) -> dict[str, Any]:
     """Say why the user's limits forbid actions on one source, on several, or on all (None), if they do."""
     names = [sources] if isinstance(sources, str) else sources
-    refusals = (rights.explain_refusal(context["request"].user, permission, names) for permission in permissions)
+    refusals = (
+        source_permissions.explain_refusal(context["request"].user, permission, names) for permission in permissions
+    )
     return {"refusal": next(filter(None, refusals), "")}
