@@ -153,8 +153,8 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
     label = f"Held, and older than {rule.minutes:,} min"
     for group in groups:
         for wait in waits[group.pk]:
-            is_held_for_person = wait.needs_person and wait.decision in HOLD_DECISIONS.values()
-            if is_held_for_person and _is_covered(rule, wait.source, wait.message_type):
+            is_held_for_operator = wait.needs_attention and wait.decision in HOLD_DECISIONS.values()
+            if is_held_for_operator and _is_covered(rule, wait.source, wait.message_type):
                 finding = _describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
                 yield replace(finding, waits={mask_text(wait.message_type): wait.sentence})
                 break

@@ -22,9 +22,9 @@ HELD = "Held or muted"
 RESOLVED = "Resolved"
 NO_ACTION = "No action needed"
 """Only for work that is finished."""
-WITHOUT_PERSON = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION)
+WITHOUT_OPERATOR = (RETRYING, PAUSED, BLOCKED, HELD, RESOLVED, NO_ACTION)
 """The actions that ask nothing of the reader."""
-BY_URGENCY = (EMERGENCY, ACTION_NEEDED, *WITHOUT_PERSON)
+BY_URGENCY = (EMERGENCY, ACTION_NEEDED, *WITHOUT_OPERATOR)
 """A summary takes the first of these actions that any of its findings has."""
 MAX_SEPARATE = 5
 """If one check of a rule has more findings of one topic, it sends a summary instead."""
@@ -38,7 +38,7 @@ class Finding:
     """Something to notify about. `key` identifies it from one check to the next, and `path` is its page.
 
     Attributes:
-        action: What the reader must do, or one of WITHOUT_PERSON. It is not shown if there are `waits`.
+        action: What the reader must do, or one of WITHOUT_OPERATOR. It is not shown if there are `waits`.
         waits: The tasks whose letters need a person, each with the sentence that says why. Both are masked.
         sample: An error message.
         lanes: The masked message types, destinations or perspectives, which a summary lists.
@@ -117,7 +117,7 @@ def build_notification(rule: AlertRule, finding: Finding) -> Notification:
         body=f"{text}\n\n{footer}".strip(),
         link=f"{conf().base_url.rstrip('/')}{finding.path}" if finding.path else "",
         key=f"deadletters-{key}",
-        needs_person=bool(finding.waits) or finding.action not in WITHOUT_PERSON,
+        needs_person=bool(finding.waits) or finding.action not in WITHOUT_OPERATOR,
         is_success=finding.is_success,
     )
 

@@ -153,7 +153,7 @@ class WarningClass(StrEnum):
     """The effect of a warning, strictest first. The strictest class among a letter's warnings decides."""
 
     WAIT = "wait"  # Blocks automation and runs. A person can still recover the single letter.
-    PERSON = "person"  # Blocks automation, and a person must acknowledge it.
+    MANUAL = "person"  # Blocks automation, and a person must acknowledge it.
     REPEAT = "repeat"  # The same, unless the policy also recovers tasks that may have done their work.
     NOTICE = "notice"  # Blocks nothing.
 
@@ -170,7 +170,7 @@ class WarningRule(NamedTuple):
 
 WARNING_RULES: Mapping[WarningCode, WarningRule] = {
     WarningCode.MAY_NOT_RETURN: WarningRule(
-        WarningClass.PERSON, "Another failure may not come back as a letter.", with_receipts=WarningClass.NOTICE
+        WarningClass.MANUAL, "Another failure may not come back as a letter.", with_receipts=WarningClass.NOTICE
     ),
     WarningCode.MAY_HAVE_RUN: WarningRule(
         WarningClass.REPEAT,
@@ -187,18 +187,18 @@ WARNING_RULES: Mapping[WarningCode, WarningRule] = {
         WarningClass.WAIT,
         "The broker may still have the message.",
         "That message's final outcome, or its copy in a dead-letter queue.",
-        after_timeout=WarningClass.PERSON,
+        after_timeout=WarningClass.MANUAL,
     ),
     WarningCode.SENT_AGAIN: WarningRule(
-        WarningClass.WAIT, "The task may have sent its own retry.", after_timeout=WarningClass.PERSON
+        WarningClass.WAIT, "The task may have sent its own retry.", after_timeout=WarningClass.MANUAL
     ),
-    WarningCode.DONE_BEFORE: WarningRule(WarningClass.PERSON, "The work has been done once."),
-    WarningCode.HAS_COPY: WarningRule(WarningClass.PERSON, "Another message or letter may do the same work."),
-    WarningCode.WORKFLOW: WarningRule(WarningClass.PERSON, "A recovery cannot restore the task's whole workflow."),
+    WarningCode.DONE_BEFORE: WarningRule(WarningClass.MANUAL, "The work has been done once."),
+    WarningCode.HAS_COPY: WarningRule(WarningClass.MANUAL, "Another message or letter may do the same work."),
+    WarningCode.WORKFLOW: WarningRule(WarningClass.MANUAL, "A recovery cannot restore the task's whole workflow."),
     WarningCode.ROUTE: WarningRule(
-        WarningClass.PERSON, "The queue where the message failed is uncertain.", "Confirming one queue."
+        WarningClass.MANUAL, "The queue where the message failed is uncertain.", "Confirming one queue."
     ),
-    WarningCode.OTHER: WarningRule(WarningClass.PERSON, "Any other warning, including one with an unknown code."),
+    WarningCode.OTHER: WarningRule(WarningClass.MANUAL, "Any other warning, including one with an unknown code."),
 }
 
 

@@ -11,12 +11,12 @@ class DecisionKind(models.TextChoices):
     """Who ends a wait."""
 
     AUTOMATIC = "automatic", _("Being recovered")  # Also in a recovery that a person has started.
-    NEEDS_PERSON = "needs_person", _("Needs a person")
-    SET_ASIDE = "set_aside", _("Set aside")  # By a person's own hold, mute or pause of a run.
+    NEEDS_ATTENTION = "needs_person", _("Needs a person")
+    SUSPENDED = "set_aside", _("Set aside")  # By a person's own hold, mute or pause of a run.
     CLOSED = "closed", _("Closed")
 
 
-_AUTOMATIC, _PERSON, _SET_ASIDE, _CLOSED = DecisionKind
+_AUTOMATIC, _ATTENTION, _SUSPENDED, _CLOSED = DecisionKind
 
 
 class Decision(StrEnum):
@@ -56,44 +56,52 @@ class Decision(StrEnum):
     RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("Nothing is sent until an operator resumes recovery.")
 
     # Open, and set aside.
-    RUN_PAUSED = "run_paused", _SET_ASIDE, _("The run is paused until a person resumes or stops it.")
+    RUN_PAUSED = "run_paused", _SUSPENDED, _("The run is paused until a person resumes or stops it.")
 
     # Open, and left to a person.
-    MANUAL = ("manual", _PERSON, _("No policy recovers this failure, so fix the cause and recover, or give up."))
+    MANUAL = ("manual", _ATTENTION, _("No policy recovers this failure, so fix the cause and recover, or give up."))
     AWAITS_HANDLER = (
         "awaits_handler",
-        _PERSON,
+        _ATTENTION,
         _("No worker knew this task, so check its name, or deploy a worker that knows it to start the recovery."),
     )
-    IN_FLIGHT = ("in_flight", _PERSON, _("The task may still run elsewhere, so policies and runs wait for its result."))
-    HAS_WARNINGS = ("has_warnings", _PERSON, _("No policy may ignore a warning, so read it, then recover or give up."))
+    IN_FLIGHT = (
+        "in_flight",
+        _ATTENTION,
+        _("The task may still run elsewhere, so policies and runs wait for its result."),
+    )
+    HAS_WARNINGS = (
+        "has_warnings",
+        _ATTENTION,
+        _("No policy may ignore a warning, so read it, then recover or give up."),
+    )
     SCHEDULE_DISABLED = (
         "schedule_disabled",
-        _PERSON,
+        _ATTENTION,
         _("Automatic recovery is switched off, so enable its schedule in the admin, or recover manually."),
     )
-    LINKED_TASK = "linked_task", _PERSON, _("No policy recovers a linked task, so add one, or recover manually.")
+    LINKED_TASK = "linked_task", _ATTENTION, _("No policy recovers a linked task, so add one, or recover manually.")
     UNSUPPORTED = (
         "unsupported",
-        _PERSON,
+        _ATTENTION,
         _("There is no queue to send a recovery to, so choose a destination if the source allows that, or give up."),
     )
 
     # Held.
     HELD = (
         "held",
-        _SET_ASIDE,
+        _SUSPENDED,
         _("A person has held the letter or its group, so nothing is recovered automatically until it is released."),
     )
     INSPECT = (
         "inspect",
-        _PERSON,
+        _ATTENTION,
         _("Check whether the work is still to be done, then recover or give up."),
     )
-    REFUSED = "refused", _PERSON, _("The recovery was refused, so remove the cause, then recover.")
+    REFUSED = "refused", _ATTENTION, _("The recovery was refused, so remove the cause, then recover.")
     EXHAUSTED = (
         "exhausted",
-        _PERSON,
+        _ATTENTION,
         _("Automatic recovery has ended without success, so fix the cause and recover, or give up."),
     )
 

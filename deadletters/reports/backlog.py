@@ -101,7 +101,7 @@ class BacklogRow:
 class Backlog(NamedTuple):
     """The first rows of each list, and the number of all its groups by `DecisionKind`. A group can be in both."""
 
-    needing_person: Sequence[BacklogRow]
+    needing_attention: Sequence[BacklogRow]
     automatic: Sequence[BacklogRow]
     group_counts: dict[str, int]
 
@@ -135,7 +135,7 @@ def get_backlog(
         if share.group_id in groups
     ]
     return Backlog(
-        needing_person=[row for row in rows if row.share.kind is DecisionKind.NEEDS_PERSON],
+        needing_attention=[row for row in rows if row.share.kind is DecisionKind.NEEDS_ATTENTION],
         automatic=[row for row in rows if row.share.kind is DecisionKind.AUTOMATIC],
         group_counts={share.kind: share.group_count for share in shares},
     )

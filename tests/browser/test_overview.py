@@ -62,7 +62,7 @@ def test_changing_the_chart_range_keeps_the_focus(open_page):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("viewport", [{"width": 1280, "height": 720}, {"width": 1440, "height": 900}, PHONE])
-def test_first_screen_has_the_groups_that_need_a_person(open_page, lead, viewport):
+def test_first_screen_has_the_groups_that_need_attention(open_page, lead, viewport):
     for number in range(8):
         group = create_group(2)
         add_letter(group, generation=f"2026.{number % 3}", source_table="billing")
@@ -73,6 +73,6 @@ def test_first_screen_has_the_groups_that_need_a_person(open_page, lead, viewpor
     sign_in(page, "lea", "/")
 
     expect(page.locator("#setup-hints")).to_be_visible()
-    expect(page.locator("#needs-person .group-title").nth(2)).to_be_in_viewport(ratio=1)
+    expect(page.locator("#needs-attention .group-title").nth(2)).to_be_in_viewport(ratio=1)
     groups, summary = (page.locator(f"#overview-{name}").bounding_box()["y"] for name in ("groups", "summary"))
     assert (groups < summary) == (viewport == PHONE)

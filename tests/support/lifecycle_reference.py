@@ -40,7 +40,7 @@ def render_tables() -> list[str]:
         (f"`{row.event}`", ", ".join(map(name_status, row.from_statuses)), name_status(row.to_status), row.description)
         for row in TRANSITIONS
     )
-    waits = ((f"`{each}`", each.general_sentence) for each in Decision if each.kind is DecisionKind.NEEDS_PERSON)
+    waits = ((f"`{each}`", each.general_sentence) for each in Decision if each.kind is DecisionKind.NEEDS_ATTENTION)
     warnings = ((f"`{code}`", describe_class(rule), rule.meaning) for code, rule in WARNING_RULES.items())
     policies = (describe_policy(RecoveryPolicy(**values)) for values in DEFAULT_POLICIES)
     return [

@@ -163,12 +163,12 @@ def _apply_decisions(cohort: Cohort, decisions: Sequence[LetterDecision], now: d
         state = State.HELD  # A group's hold counts before it has been copied to the letters.
     elif state is State.FAILING and all(_is_in_run_paused_by_operator(each) for each in decisions):
         state = State.WAITING
-    decision = next((each for each in decisions if each.needs_person), decisions[-1])
+    decision = next((each for each in decisions if each.needs_attention), decisions[-1])
     retry_at = decision.waits_until
     if retry_at is None and decision.decision in _DUE_NOW:
         retry_at = now
-    return replace(cohort, state=state, decision=decision, needs_attention=decision.needs_person, retry_at=retry_at)
+    return replace(cohort, state=state, decision=decision, needs_attention=decision.needs_attention, retry_at=retry_at)
 
 
 def _is_in_run_paused_by_operator(decision: LetterDecision) -> bool:
-    return decision.decision is Decision.RUN_PAUSED and not decision.needs_person
+    return decision.decision is Decision.RUN_PAUSED and not decision.needs_attention

@@ -66,8 +66,8 @@ class LetterDecision(NamedTuple):
     deploy_retry: DeployRetry = DeployRetry.OFF
 
     @property
-    def needs_person(self) -> bool:
-        return self.kind is DecisionKind.NEEDS_PERSON
+    def needs_attention(self) -> bool:
+        return self.kind is DecisionKind.NEEDS_ATTENTION
 
     @property
     def is_automatic(self) -> bool:

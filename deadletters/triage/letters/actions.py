@@ -220,7 +220,7 @@ _TABLE = (
         fields=("owner",),
         past_label=_("Assigned"),
         description=_("The new owner replaces any current owner."),
-        icon="person",
+        icon="user",
         key="a",
     ),
     Action(

@@ -69,7 +69,7 @@ def test_refused_letter_gets_old_and_needs_attention():
     hold()
 
     assert len(check()) == 1
-    assert [row.share.letters for row in get_backlog(now=timezone.now()).needing_person] == [1]
+    assert [row.share.letters for row in get_backlog(now=timezone.now()).needing_attention] == [1]
 
 
 def test_group_that_also_has_open_letters_offers_to_recover_the_held_ones(client):

@@ -285,7 +285,7 @@ def test_letter_whose_error_changes_keeps_its_incident_open_until_it_is_recovere
     assert "TimeoutError" in end.body
 
 
-def test_link_leads_to_the_new_group_of_a_letter_that_needs_a_person(orders):
+def test_link_leads_to_the_new_group_of_a_letter_that_needs_attention(orders):
     RecoveryPolicy.objects.filter(is_default=False).update(max_recoveries=1)
     dead_letter_messages(1)
     check()
@@ -500,7 +500,7 @@ def test_letter_that_is_held_after_a_day_without_a_send_is_announced():
 
 
 @pytest.mark.parametrize("minutes", [60, 15])
-def test_unfinished_work_calls_a_person_after_the_rules_time_and_automation_goes_on(orders, minutes):
+def test_unfinished_work_notifies_an_operator_after_the_rules_time_and_automation_goes_on(orders, minutes):
     use_rule(channel="pager", outage_minutes=minutes)
     dead_letter_messages(1)
     pass_time(minutes=minutes - 1)

@@ -29,8 +29,8 @@ def list_overdue():
     return fetch_all("SELECT * FROM deadletters_list_overdue_groups(now())")
 
 
-def list_needing_person():
-    return [row.group for row in get_backlog(now=timezone.now()).needing_person]
+def list_needing_attention():
+    return [row.group for row in get_backlog(now=timezone.now()).needing_attention]
 
 
 def test_overdue_incident_lists_the_group_that_its_letter_is_in_now(timeline, orders, admin_client):
@@ -38,13 +38,13 @@ def test_overdue_incident_lists_the_group_that_its_letter_is_in_now(timeline, or
     orders.error = TimeoutError
     run_schedule(after=timedelta(minutes=2))
     timeline.check()
-    assert list_needing_person() == []
+    assert list_needing_attention() == []
 
     timeline.wait(21)
     timeline.check()
 
     group = FailureGroup.objects.get(title="TimeoutError")
-    assert list_needing_person() == [group]
+    assert list_needing_attention() == [group]
     assert select(admin_client.get(group.get_absolute_url()), "#next [data-overdue]")
 
 

@@ -115,7 +115,7 @@ def test_letters_that_do_not_page_are_listed_on_the_overview(timeline, fail):
     timeline.run(3 * HOUR, step=HOUR)
 
     assert timeline.get_pages() == []
-    assert sorted(row.share.letters for row in get_backlog(now=database_now()).needing_person) == [1, 3]
+    assert sorted(row.share.letters for row in get_backlog(now=database_now()).needing_attention) == [1, 3]
 
 
 @pytest.mark.parametrize(

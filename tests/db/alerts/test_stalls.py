@@ -430,7 +430,7 @@ def test_page_is_resolved_when_its_rule_no_longer_covers_the_queue(timeline, ord
 
 
 @pytest.mark.slow
-def test_type_without_a_handler_gets_its_hour_and_then_needs_a_person(timeline):
+def test_type_without_a_handler_gets_its_hour_and_then_needs_attention(timeline):
     send("shop.PlaceOdrer", {})
 
     timeline.run(70, step=10)

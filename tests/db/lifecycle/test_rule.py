@@ -83,7 +83,7 @@ TIMED_MODELS = [
     "queues.OutboxMessage",
 ]
 HOLDS = {Decision.HELD, *HOLD_DECISIONS.values()}
-NEEDS_A_PERSON = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS}
+NEEDS_ATTENTION = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS}
 
 letter_numbers = st.sampled_from([0, 0, 1, 2])
 """Two tasks of a remote source, and an inbox message."""
@@ -459,11 +459,11 @@ class Operations(RuleBasedStateMachine):
         """With healthy workers, every other wait ends by itself, and a person can finish the letters that need one."""
         for _round in range(8):
             self.work()
-            if set(self.get_decisions().values()) <= NEEDS_A_PERSON:
+            if set(self.get_decisions().values()) <= NEEDS_ATTENTION:
                 break
             self.wait(70)
         for letter, decision in self.get_decisions().items():
-            assert decision in NEEDS_A_PERSON
+            assert decision in NEEDS_ATTENTION
             self.recover(self.letter_ids.index(letter.pk), acknowledges=True)
             self.work()
         assert not self.get_decisions()

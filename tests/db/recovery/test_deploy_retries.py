@@ -126,7 +126,7 @@ def test_defaults_leave_other_causes_alone(cause):
     assert decision.deploy_retry is DeployRetry.OFF
 
 
-def test_bug_stays_open_and_needs_a_person_also_after_a_restart(broken_shop):
+def test_bug_stays_open_and_needs_attention_also_after_a_restart(broken_shop):
     broken_shop.order()
 
     run_schedule(after=timedelta(days=1))
@@ -134,7 +134,7 @@ def test_bug_stays_open_and_needs_a_person_also_after_a_restart(broken_shop):
 
     assert count_sends() == 0
     assert count_statuses() == {OPEN: 1}
-    assert get_decision().needs_person
+    assert get_decision().needs_attention
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(60, marks=pytest.mark.slow)])
@@ -298,11 +298,11 @@ def test_sentence_says_whether_a_deploy_sends_the_letter():
     assert len({wait.sentence for wait in waits}) == 3
 
 
-def test_letter_without_a_handler_needs_a_person_at_once():
+def test_letter_without_a_handler_needs_attention_at_once():
     decision = get_decision(create_recent_letter(cause="no_handler", dead_lettered_at=database_now()))
 
     assert decision.decision is Decision.AWAITS_HANDLER
-    assert decision.needs_person
+    assert decision.needs_attention
 
 
 def test_letter_in_its_first_delay_names_the_held_letter_in_its_way():

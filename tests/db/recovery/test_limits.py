@@ -122,7 +122,7 @@ def test_manual_run_sends_a_letter_once(worker, operator):
     assert worker.work(RAISED) == ["a"]
     assert worker.work(RAISED, after=LONGEST_DELAY) == []
     assert RecoveryRun.objects.get().has_ended
-    assert get_decision().needs_person
+    assert get_decision().needs_attention
 
 
 def test_reopening_does_not_restart_the_count(worker, operator):
@@ -152,7 +152,7 @@ def test_resolving_neither_sends_nor_delays_a_letter(worker, operator, has_polic
     assert worker.work(RAISED | {"build": "1"}, after=MINUTE) == (["a"] if has_policy else [])
     deploy(worker, "2")
     assert worker.work(after=MINUTE) == []
-    assert get_decision().needs_person
+    assert get_decision().needs_attention
 
 
 def test_letter_of_a_run_that_starts_later_names_that_run(worker, operator):

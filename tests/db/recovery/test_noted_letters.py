@@ -80,7 +80,7 @@ def test_skipped_letters_are_held_and_need_attention(shop, operator, error):
     assert refreshed(other).recovery_status == RECOVERED
     for letter in noted:
         assert get_decision(letter).decision == Decision.INSPECT
-        assert get_decision(letter).needs_person
+        assert get_decision(letter).needs_attention
         assert OperatorAction.objects.get(action="hold_noted", dead_letter_id=letter.pk).actor == operator.username
 
 

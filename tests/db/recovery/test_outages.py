@@ -56,7 +56,7 @@ def get_decision(letter: DeadLetter):
     return decide([letter.pk], now=timezone.now())[letter.pk]
 
 
-def test_letter_is_sent_at_most_its_limit_and_then_needs_a_person(handlers):
+def test_letter_is_sent_at_most_its_limit_and_then_needs_attention(handlers):
     create_policy(max_recoveries=3)
     orders = OrderHandler()
     fail(orders, 1)
@@ -67,7 +67,7 @@ def test_letter_is_sent_at_most_its_limit_and_then_needs_a_person(handlers):
     letter = DeadLetter.objects.get()
     assert letter.recovery_status == HELD
     assert get_decision(letter).decision is Decision.EXHAUSTED
-    assert get_decision(letter).needs_person
+    assert get_decision(letter).needs_attention
     assert RecoveryRun.objects.get().state == RunState.FINISHED
 
 
@@ -141,13 +141,13 @@ def test_letters_outlast_an_outage_of_four_hours(orders, count):
 
 
 @pytest.mark.slow
-def test_letters_of_a_longer_outage_are_held_for_a_person(orders):
+def test_letters_of_a_longer_outage_are_held_for_an_operator(orders):
     fail(orders, 3)
 
     run_for(12 * HOUR)
 
     assert Counter(orders.payloads).most_common(1)[0][1] == 10
-    assert all(get_decision(letter).needs_person for letter in DeadLetter.objects.all())
+    assert all(get_decision(letter).needs_attention for letter in DeadLetter.objects.all())
     assert count_statuses() == {HELD: 3}
 
 
@@ -233,7 +233,7 @@ def test_bug_that_never_clears_holds_every_letter_after_a_day(orders):
 
     assert count_statuses() == {HELD: 20}
     assert len(orders.payloads) == 4
-    assert get_decision(DeadLetter.objects.first()).needs_person
+    assert get_decision(DeadLetter.objects.first()).needs_attention
     assert RecoveryRun.objects.get().state == RunState.FINISHED
 
 

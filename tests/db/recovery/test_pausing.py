@@ -253,7 +253,7 @@ def test_single_recovery_is_refused(shop, operator):
 
     assert response.result == RecoverResult.RECOVERY_PAUSED
     assert recover(letter.pk, "psql") == RecoverResult.RECOVERY_PAUSED
-    assert get_decision(letter).needs_person
+    assert get_decision(letter).needs_attention
 
 
 @pytest.mark.parametrize("sender", [by_policy, by_deploy, by_run, by_retry_now, by_ended_run])
@@ -296,7 +296,7 @@ def test_group_hold_stops_a_letter_that_was_held_before_its_recovery(shop, opera
 
 
 @pytest.mark.parametrize("sender", [by_policy, by_deploy, by_run, by_hand])
-def test_stopped_recovery_is_left_to_a_person(shop, operator, sender):
+def test_stopped_recovery_is_left_to_an_operator(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
     queue_services.stop(source=INBOX, message_id=InboxMessage.objects.get().pk, user=operator)
 
@@ -308,7 +308,7 @@ def test_stopped_recovery_is_left_to_a_person(shop, operator, sender):
 
 
 @pytest.mark.parametrize("sender", [by_policy, by_hand])
-def test_delayed_recovery_is_left_to_a_person(shop, operator, sender):
+def test_delayed_recovery_is_left_to_an_operator(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
     shop.error = Delay(timedelta(hours=6))
     drain()
@@ -450,14 +450,14 @@ def test_worker_of_a_paused_source_gets_the_recovery_after_the_resume(operator):
     assert len(worker.claim()) == 1
 
 
-def test_recovery_with_a_choice_of_arguments_needs_a_person(operator):
+def test_recovery_with_a_choice_of_arguments_needs_attention(operator):
     letter = RemoteWorker().fail()
     letter_services.recover(dead_letter_id=letter.pk, user=operator)
     letter.tokens.update(by_position=True)
 
     assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=1)
 
-    assert get_decision(letter).needs_person
+    assert get_decision(letter).needs_attention
 
 
 @pytest.mark.parametrize("sources", [[], ["inbox"]])

@@ -56,7 +56,7 @@ def test_only_the_newest_is_tried_while_calls_keep_failing(worker):
 
 
 @pytest.mark.slow
-def test_calls_that_keep_failing_reach_no_limit_but_call_a_person_after_the_hour(worker, settings):
+def test_calls_that_keep_failing_reach_no_limit_but_call_an_operator_after_the_hour(worker, settings):
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": "json://127.0.0.1:9"}}
     add_policy(first_delay_seconds=60)
     AlertRule.objects.create(channel="default")
@@ -93,7 +93,7 @@ def test_older_call_is_sent_if_the_newest_is_held(worker, operator):
     assert worker.work(after=2 * MINUTE) + worker.work(after=2 * MINUTE) == ["0"]
 
 
-def test_older_calls_need_a_person_if_the_newest_reaches_its_limit(worker):
+def test_older_calls_need_attention_if_the_newest_reaches_its_limit(worker):
     add_policy(max_recoveries=1)
     letters = fail_calls(worker, "01")
     fail_canary(worker, after=MINUTE)
@@ -101,7 +101,7 @@ def test_older_calls_need_a_person_if_the_newest_reaches_its_limit(worker):
     for _ in range(3):
         worker.work(describe_call("0"), after=2 * MINUTE)
 
-    assert all(get_decision(letter).needs_person for letter in letters)
+    assert all(get_decision(letter).needs_attention for letter in letters)
 
 
 def test_calls_of_application_code_and_with_other_arguments_stay_separate(worker):

@@ -193,7 +193,7 @@ def test_age_limit_decides_as_the_letters_page_says(shop, settings, options, age
 
     assert (order in shop.completed) is is_sent
     assert wait.deploy_retry is (DeployRetry.ON if is_sent else DeployRetry.TOO_OLD)
-    assert wait.kind is DecisionKind.NEEDS_PERSON
+    assert wait.kind is DecisionKind.NEEDS_ATTENTION
 
 
 def test_failed_retry_does_not_extend_the_age_limit(shop):

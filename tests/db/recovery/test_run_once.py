@@ -30,7 +30,7 @@ def test_neither_deploys_nor_time_repeat_the_handler(shop, error):
     shop.work(60, step=30)
 
     assert shop.calls[order] == ["1.0"]
-    assert get_decision().needs_person
+    assert get_decision().needs_attention
 
 
 @pytest.mark.parametrize("options", [{"max_attempts": 1}, {"atomic": False, "max_attempts": 2}], ids=str)

@@ -151,7 +151,7 @@ def test_lower_limit_takes_back_only_a_send_beyond_it():
     assert worker.claim() == []
 
 
-def test_stopping_automation_leaves_the_recovery_of_a_person(shop, operator):
+def test_stopping_automation_leaves_the_recovery_of_an_operator(shop, operator):
     create_policy()
     dead_letter_messages(1)
     scan()

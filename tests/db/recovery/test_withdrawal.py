@@ -229,7 +229,7 @@ def test_large_cancellation_continues(work, operator, monkeypatch, decision):
     assert work.rows() == []
 
 
-def test_group_hold_leaves_a_recovery_that_a_person_starts_afterwards(work, operator):
+def test_group_hold_leaves_a_recovery_that_an_operator_starts_afterwards(work, operator):
     (letter,) = create_letters(work)
     decide("hold_group", operator)
     recover(letter.pk, "ann")

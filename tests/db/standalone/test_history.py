@@ -68,7 +68,7 @@ def test_demo_starts_as_the_readme_and_the_tutorial_say(operator) -> None:
     drain()
 
     backlog = get_backlog(now=timezone.now())
-    assert backlog.needing_person[0].group.title == "RateExpired"
+    assert backlog.needing_attention[0].group.title == "RateExpired"
     assert backlog.automatic[0].group.title == "SMTPConnectError [421]"
     outage = DeadLetter.objects.filter(error_class="smtplib.SMTPConnectError")
     assert not outage.exclude(next_recovery_at__lt=timezone.now() + timedelta(minutes=3)).exists()

@@ -40,7 +40,7 @@ def get_decision(letter):
 
 
 @pytest.mark.parametrize("reporting", ["direct", pytest.param("http", marks=pytest.mark.essential)])
-def test_task_that_charges_and_fails_is_sent_three_times_and_then_needs_a_person(deploy, reporting):
+def test_task_that_charges_and_fails_is_sent_three_times_and_then_needs_attention(deploy, reporting):
     create_policy(source="", message_type="charge_*", max_recoveries=3)
     project = Project(deploy, Setup("threads", reporting=reporting))
     plain, retrying = project.send("charge_and_fail"), project.send("charge_and_retry")
@@ -54,7 +54,7 @@ def test_task_that_charges_and_fails_is_sent_three_times_and_then_needs_a_person
     assert project.count("charged", plain) == 1 + 3
     assert project.count("charged", retrying) == (1 + 3) * 4  # Each send gets the task's three retries.
     assert {refreshed(letter).hold_reason for letter in letters} == {Decision.EXHAUSTED}
-    assert all(get_decision(letter).needs_person for letter in letters)
+    assert all(get_decision(letter).needs_attention for letter in letters)
 
 
 @pytest.mark.parametrize("reporting", ["direct", pytest.param("http", marks=pytest.mark.essential)])
@@ -82,7 +82,7 @@ def test_nothing_runs_if_the_policy_is_deleted_while_the_workers_are_down(deploy
 
 
 @pytest.mark.parametrize("reporting", ["direct", "http"])
-def test_run_goes_on_without_a_person_if_a_killed_worker_had_prefetched_its_canary(deploy, settings, reporting):
+def test_run_goes_on_without_an_operator_if_a_killed_worker_had_prefetched_its_canary(deploy, settings, reporting):
     prefix = f"{uuid4().hex}-"
     options = {"global_keyprefix": prefix, "polling_interval": 0.1, "visibility_timeout": 3 * 3600}
     create_policy(source="", message_type="fail")
@@ -153,5 +153,5 @@ def test_time_limit_of_an_earlier_attempt_stops_an_ordinary_policy(deploy, setup
         letter = project.wait_for_letter(project.send("poll", args=[step], soft_time_limit=2))
 
         assert [warning["code"] for warning in letter.warnings] == ["may_have_run"]
-        assert get_decision(letter).needs_person
+        assert get_decision(letter).needs_attention
     assert project.wait_for_letter(project.send("poll", args=["fail"])).next_recovery_at

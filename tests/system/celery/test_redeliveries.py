@@ -71,7 +71,7 @@ def test_redelivery_that_logs_a_problem_does_not_close_the_letter_of_a_death(dep
 
 
 @pytest.mark.parametrize("reporting", ["direct", "http"])
-def test_recovery_that_a_killed_worker_had_prefetched_runs_once_without_a_person(deploy, settings, reporting):
+def test_recovery_that_a_killed_worker_had_prefetched_runs_once_without_an_operator(deploy, settings, reporting):
     prefix, visibility_timeout = f"{uuid4().hex}-", timedelta(hours=3)
     options = {"global_keyprefix": prefix, "polling_interval": 0.1, "visibility_timeout": visibility_timeout.seconds}
     project = Project(deploy, Setup("threads", reporting=reporting), CELERY_BROKER_TRANSPORT_OPTIONS=options)

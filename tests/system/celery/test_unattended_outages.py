@@ -107,7 +107,7 @@ def night(deploy, settings, dashboard_url):
         yield Night(deployment, notifications)
 
 
-def test_two_outages_are_announced_and_finished_without_a_person(night):
+def test_two_outages_are_announced_and_finished_without_an_operator(night):
     create_policy(source="shop", message_type=MAIL_TASK, error_class="ConnectionRefusedError", mode=PolicyMode.REPEAT)
 
     night.send(MAIL_TASK, "ada", "ben", "cleo")

@@ -233,7 +233,7 @@ def test_edited_nservicebus_message_has_a_new_id_and_returns_to_its_letter(sqs, 
         ({HEADERS_ATTRIBUTE: json.dumps({"NServiceBus.FailedQ": "payouts"})}, True),
     ],
 )
-def test_queue_that_only_the_message_names_needs_a_person(sqs, connect, attributes, is_listed):
+def test_queue_that_only_the_message_names_needs_attention(sqs, connect, attributes, is_listed):
     connect(sqs, known_queues=["payouts"] * is_listed)
 
     letter = add_letter(sqs, "{}", attributes)

@@ -125,7 +125,7 @@ def test_type_that_is_too_long_for_a_routing_key_gives_a_letter_at_once(topic):
 
 
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
-def test_refusal_uses_an_attempt_and_its_letter_needs_a_person(topic, settings, monkeypatch, admin_user, queue_type):
+def test_refusal_uses_an_attempt_and_its_letter_needs_attention(topic, settings, monkeypatch, admin_user, queue_type):
     def deploy(build):
         settings.QUEUES = {**settings.QUEUES, "GENERATION": build}
         heartbeat.beat()

@@ -32,7 +32,7 @@ def test_event_that_fails_through_a_long_outage_is_held_and_can_be_applied_in_or
     letter = DeadLetter.objects.get()
     assert letter.recoveries_total == 3
     assert letter.hold_reason == Decision.EXHAUSTED
-    assert decide([letter.pk], now=timezone.now())[letter.pk].needs_person
+    assert decide([letter.pk], now=timezone.now())[letter.pk].needs_attention
     assert shop.effects() == ["first"]
 
     shop.gate.touch()

@@ -77,7 +77,7 @@ def test_old_claim_is_refused_and_leaves_the_recovery_to_a_newer_client(python_c
     ],
     ids=["complete", "no warning codes", "no format"],
 )
-def test_incomplete_record_of_a_task_is_left_to_a_person(python_client, fields, codes):
+def test_incomplete_record_of_a_task_is_left_to_an_operator(python_client, fields, codes):
     letter = python_client.fail(**TASK, **fields)
 
     assert letter.is_celery_task

@@ -275,7 +275,7 @@ def test_truncation_keeps_every_code(worker):
 
 
 @pytest.mark.parametrize("state", ["REVOKED", "IGNORED", "RETRY"])
-def test_ending_does_not_close_a_letter_again_that_a_person_has_reopened(worker, operator, state):
+def test_ending_does_not_close_a_letter_again_that_an_operator_has_reopened(worker, operator, state):
     send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": state})
     services.change_letter(dead_letter_id=own(DeadLetter).get().pk, user=operator, action="reopen")
     recover(operator)

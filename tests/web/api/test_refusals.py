@@ -204,7 +204,7 @@ def test_new_build_overrides_no_hold_and_does_not_repeat_the_charge_of_another_c
     assert decide([letter.pk], now=timezone.now())[letter.pk].decision is decision
 
 
-def test_only_a_person_releases_a_moved_argument_and_the_policy_then_sends(policy):
+def test_only_an_operator_releases_a_moved_argument_and_the_policy_then_sends(policy):
     old = deploy("1")
     letter = old.fail()
     refuse(old, *claim_automatic(old), parameters="other")

@@ -476,10 +476,10 @@ def test_repeating_a_decision_extends_it_to_the_users_sources(member, admin_user
 
 def test_mute_does_not_hide_sources_that_join_later_from_the_overview(member):
     change_group(group_id=get_group(create_in_group(INBOX)).pk, user=member, changes=MUTE)
-    assert not get_backlog(now=timezone.now()).needing_person
+    assert not get_backlog(now=timezone.now()).needing_attention
 
     create_in_group(OUTBOX)
-    assert [row.share.sources for row in get_backlog(now=timezone.now()).needing_person] == [[OUTBOX]]
+    assert [row.share.sources for row in get_backlog(now=timezone.now()).needing_attention] == [[OUTBOX]]
 
 
 def test_hold_is_shown_for_its_sources_and_their_team_can_end_it(member, client):

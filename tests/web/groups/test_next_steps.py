@@ -32,7 +32,7 @@ def get_steps(response):
     return [(step["data-wait"], get_text(step, "[data-letters]")) for step in select(response, "#next [data-wait]")]
 
 
-def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
+def test_letters_that_need_attention_come_before_those_of_a_policy(page):
     worker, secret = RemoteWorker(), uuid4().hex
     policy = RecoveryPolicy.objects.create(
         name=f"token={secret}",
@@ -48,7 +48,7 @@ def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
     response = open_group(page)
 
     assert get_steps(response) == [("has_warnings", "1 letter"), ("scheduled", "2 letters")]
-    assert get_links(response, ".needs-person a") == [warned.get_absolute_url()]
+    assert get_links(response, ".needs-attention a") == [warned.get_absolute_url()]
     (automatic,) = select(response, "#next .automatic")
     assert automatic.time["datetime"] == min(refreshed(letter).next_recovery_at for letter in scheduled).isoformat()
     assert select(response, f"#next [data-policy='{policy.pk}']")
@@ -100,7 +100,7 @@ def test_failed_query_is_not_shown_as_nothing_to_do(page, monkeypatch):
     assert not select(response, ".next-step")
 
 
-def test_group_list_and_its_poll_say_that_a_letter_needs_a_person(page):
+def test_group_list_and_its_poll_say_that_a_letter_needs_attention(page):
     RecoveryPolicy.objects.create(name="Billing", source="billing", max_recoveries=3, first_delay_seconds=3_600)
     worker = RemoteWorker()
     worker.fail(id="logged", **with_warnings(CAUGHT_WARNING))

@@ -93,7 +93,7 @@ def test_overview_counts_only_the_source(client, shared):
     summary = values["summary"]
     assert (summary.open, summary.held, summary.last_hour, summary.workers, summary.recovered) == (1, 1, 1, 0, 0)
     assert summary.oldest.source_table == "billing"
-    assert [(row.group, row.open) for row in values["groups"].needing_person] == [(shared, 1)]
+    assert [(row.group, row.open) for row in values["groups"].needing_attention] == [(shared, 1)]
     assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
     assert values["subjects"] == [{"type": "order", "id": "42", "open": 1}]
@@ -205,5 +205,5 @@ def test_api_lists_the_groups_of_a_source_with_its_figures(shared):
 def test_group_that_one_team_has_muted_still_needs_the_attention_of_another(client, shared):
     FailureGroup.objects.update(muted_until=timezone.now() + timedelta(hours=1), muted_sources=["shipping"])
 
-    assert [row.group for row in get_section_value(client, "groups", **BILLING).needing_person] == [shared]
-    assert get_section_value(client, "groups", source="shipping").needing_person == []
+    assert [row.group for row in get_section_value(client, "groups", **BILLING).needing_attention] == [shared]
+    assert get_section_value(client, "groups", source="shipping").needing_attention == []

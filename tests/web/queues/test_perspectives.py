@@ -48,7 +48,7 @@ def test_queues_page_gives_the_state_of_each_perspective(page):
     assert select(response, "#queue-perspectives a[href='#perspectives']")
 
 
-def test_overview_names_perspectives_that_need_a_person(page):
+def test_overview_names_perspectives_that_need_attention(page):
     text = get_text(page.get(OVERVIEW_SECTION, headers=HTMX), "#perspective-problems")
 
     assert "stock" in text

@@ -259,7 +259,7 @@ def test_letter_may_not_return_from_a_destination_that_was_chosen_before_its_run
 
 
 @pytest.mark.parametrize(("destination", "kind"), [("big", "needs_person"), ("orders", "automatic")])
-def test_policy_leaves_a_letter_to_a_person_if_it_may_not_return_from_its_destination(
+def test_policy_leaves_a_letter_to_an_operator_if_it_may_not_return_from_its_destination(
     configure, lea, destination, kind
 ):
     letter = add_letter("orders")

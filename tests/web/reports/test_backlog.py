@@ -27,7 +27,7 @@ def test_manual_letters_are_separated_from_the_scheduled_ones_of_their_group(pag
     response = page.get(OVERVIEW)
 
     assert [get_text(count) for count in select(response, ".backlog-count b")] == counts
-    assert get_links(response, "#needs-person .button") == [FailureGroup.objects.get().get_absolute_url()]
+    assert get_links(response, "#needs-attention .button") == [FailureGroup.objects.get().get_absolute_url()]
     assert not select(response, ".backlog button, .all-clear")
 
 
@@ -49,26 +49,26 @@ def create_old_manual_group():
     return group
 
 
-def list_needing_person(client):
-    return [row.group for row in get_section_value(client, "groups").needing_person]
+def list_needing_attention(client):
+    return [row.group for row in get_section_value(client, "groups").needing_attention]
 
 
 @pytest.mark.usefixtures("short_lists")
-def test_small_old_group_that_needs_a_person_is_found_among_automatic_ones(page):
+def test_small_old_group_that_needs_attention_is_found_among_automatic_ones(page):
     create_scheduled_groups(3)
     manual = create_old_manual_group()
 
-    assert list_needing_person(page) == [manual]
+    assert list_needing_attention(page) == [manual]
 
 
 @pytest.mark.usefixtures("short_lists")
-def test_groups_in_a_manual_run_do_not_hide_one_that_needs_a_person(page):
+def test_groups_in_a_manual_run_do_not_hide_one_that_needs_attention(page):
     create_scheduled_groups(3)
     DeadLetter.objects.update(cause="terminal", next_recovery_at=None)
     create_run(list(DeadLetter.objects.all()), state=RunState.RUNNING, starts_at=timezone.now())
     manual = create_old_manual_group()
 
-    assert list_needing_person(page) == [manual]
+    assert list_needing_attention(page) == [manual]
 
 
 @pytest.mark.usefixtures("short_lists")
@@ -87,13 +87,13 @@ def test_finished_group_is_listed_as_soon_as_a_letter_arrives(page):
     group = create_group()
     DeadLetter.objects.update(recovery_status=GIVEN_UP)
     rollup.roll_up()
-    assert list_needing_person(page) == []
+    assert list_needing_attention(page) == []
 
     add_letter(group, cause="terminal")
-    assert list_needing_person(page) == [group]
+    assert list_needing_attention(page) == [group]
 
     rollup.roll_up()
-    assert list_needing_person(page) == [group]
+    assert list_needing_attention(page) == [group]
 
 
 def test_more_recoveries_are_counted_on_request(page, monkeypatch):

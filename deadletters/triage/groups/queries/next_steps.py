@@ -39,4 +39,6 @@ def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> lis
     for wait in waits:
         by_reason[wait.decision, wait.kind, wait.sentence, wait.run_id].append(wait)
     steps = [NextStep(alike) for alike in by_reason.values()]
-    return sorted(steps, key=lambda step: (not step.newest.needs_person, not step.newest.is_automatic, -step.letters))
+    return sorted(
+        steps, key=lambda step: (not step.newest.needs_attention, not step.newest.is_automatic, -step.letters)
+    )

@@ -60,8 +60,8 @@ class GroupWait:
     run_id: UUID | None
 
     @property
-    def needs_person(self) -> bool:
-        return self.kind is DecisionKind.NEEDS_PERSON
+    def needs_attention(self) -> bool:
+        return self.kind is DecisionKind.NEEDS_ATTENTION
 
     @property
     def is_automatic(self) -> bool:
@@ -130,7 +130,7 @@ def count_waits(
 
 
 def _get_sort_key(waits: Sequence[LetterDecision]) -> tuple[bool, int, Decision]:
-    return not waits[0].needs_person, -len(waits), waits[0].decision
+    return not waits[0].needs_attention, -len(waits), waits[0].decision
 
 
 def _get_earliest_end(waits: Iterable[LetterDecision]) -> datetime | None:

@@ -24,16 +24,18 @@ from queues.masking.text import mask_and_truncate
 MAX_QUOTE = 300
 
 QUOTING_SENTENCES: Mapping[tuple[Decision, DecisionKind], Any] = {
-    (Decision.HAS_WARNINGS, DecisionKind.NEEDS_PERSON): _("Recover or give up after reading this warning: “%(fact)s”"),
+    (Decision.HAS_WARNINGS, DecisionKind.NEEDS_ATTENTION): _(
+        "Recover or give up after reading this warning: “%(fact)s”"
+    ),
     (Decision.IN_FLIGHT, DecisionKind.AUTOMATIC): _("Automatic recovery waits because of this warning: “%(fact)s”"),
-    (Decision.IN_FLIGHT, DecisionKind.NEEDS_PERSON): _(
+    (Decision.IN_FLIGHT, DecisionKind.NEEDS_ATTENTION): _(
         "Wait for the task’s result, or recover from the letter’s own page despite this warning: “%(fact)s”"
     ),
-    (Decision.REFUSED, DecisionKind.NEEDS_PERSON): _("Remove the cause of this refusal, then recover: “%(fact)s”"),
-    (Decision.INSPECT, DecisionKind.NEEDS_PERSON): _(
+    (Decision.REFUSED, DecisionKind.NEEDS_ATTENTION): _("Remove the cause of this refusal, then recover: “%(fact)s”"),
+    (Decision.INSPECT, DecisionKind.NEEDS_ATTENTION): _(
         "Recover again or give up, because the last recovery was skipped: “%(fact)s”"
     ),
-    (Decision.LINKED_TASK, DecisionKind.NEEDS_PERSON): _(
+    (Decision.LINKED_TASK, DecisionKind.NEEDS_ATTENTION): _(
         "No policy recovers the linked task “%(fact)s”, so add one, or recover manually."
     ),
     (Decision.STREAM_BLOCKED, DecisionKind.AUTOMATIC): _(
@@ -102,7 +104,7 @@ def _load_facts(waits: Sequence[LetterDecision]) -> dict[UUID, str]:
 
 
 def _describe(wait: LetterDecision, fact: str) -> str:
-    if wait.kind is DecisionKind.SET_ASIDE and wait.decision.kind is not DecisionKind.SET_ASIDE:
+    if wait.kind is DecisionKind.SUSPENDED and wait.decision.kind is not DecisionKind.SUSPENDED:
         return gettext("Muted, so nobody is asked to act on this yet: %(wait)s") % {
             "wait": _describe(wait._replace(kind=wait.decision.kind), fact)
         }
@@ -114,7 +116,7 @@ def _describe(wait: LetterDecision, fact: str) -> str:
 def _describe_decision(wait: LetterDecision, fact: str) -> str:
     if fact and (sentence := QUOTING_SENTENCES.get((wait.decision, wait.kind))):
         return str(sentence % {"fact": fact})
-    if wait.decision is Decision.RUN_PAUSED and wait.needs_person:
+    if wait.decision is Decision.RUN_PAUSED and wait.needs_attention:
         return gettext(
             "The run has paused itself because another failure might not come back as a letter, so check the "
             "consumer, then resume or stop the run."

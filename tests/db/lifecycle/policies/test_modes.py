@@ -101,7 +101,7 @@ def test_canary_that_fails_in_a_way_that_the_mode_does_not_cover_is_not_sent_aga
     assert worker.work(ending) == ["a"]
 
     assert worker.work(after=5 * MINUTE) == []
-    assert get_decision().needs_person
+    assert get_decision().needs_attention
 
 
 @pytest.mark.parametrize(

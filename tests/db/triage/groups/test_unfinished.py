@@ -22,11 +22,11 @@ from tests.support.waiting import create_policy, run_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
-PERSON, AUTOMATIC, SET_ASIDE = DecisionKind.NEEDS_PERSON, DecisionKind.AUTOMATIC, DecisionKind.SET_ASIDE
+ATTENTION, AUTOMATIC, SUSPENDED = DecisionKind.NEEDS_ATTENTION, DecisionKind.AUTOMATIC, DecisionKind.SUSPENDED
 RUNS = [
     ({"state": RunState.RUNNING}, AUTOMATIC),
-    ({"state": RunState.PAUSED}, SET_ASIDE),
-    ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, PERSON),
+    ({"state": RunState.PAUSED}, SUSPENDED),
+    ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, ATTENTION),
 ]
 
 
@@ -45,10 +45,10 @@ def change(letter, **fields):
 @pytest.mark.parametrize(
     ("fields", "kind"),
     [
-        ({}, PERSON),
-        ({"recovery_status": HELD, "hold_reason": "refused"}, PERSON),
+        ({}, ATTENTION),
+        ({"recovery_status": HELD, "hold_reason": "refused"}, ATTENTION),
         ({"recovery_status": RECOVERING}, AUTOMATIC),
-        ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, SET_ASIDE),
+        ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, SUSPENDED),
     ],
 )
 def test_letter_without_a_time_is_counted_by_its_status(fields, kind):
@@ -57,13 +57,13 @@ def test_letter_without_a_time_is_counted_by_its_status(fields, kind):
     assert count() == Counter([AUTOMATIC, kind])
 
 
-@pytest.mark.parametrize(("sources", "kind"), [(None, SET_ASIDE), ([INBOX], SET_ASIDE), ([OUTBOX], PERSON)])
+@pytest.mark.parametrize(("sources", "kind"), [(None, SUSPENDED), ([INBOX], SUSPENDED), ([OUTBOX], ATTENTION)])
 def test_mute_silences_its_sources_until_it_ends(sources, kind):
     change(create_scheduled(2)[0], next_recovery_at=None)
     FailureGroup.objects.update(muted_until=TOMORROW, muted_sources=sources)
 
     assert count() == {AUTOMATIC: 1, kind: 1}
-    assert count(after=timedelta(days=2)) == {AUTOMATIC: 1, PERSON: 1}
+    assert count(after=timedelta(days=2)) == {AUTOMATIC: 1, ATTENTION: 1}
 
 
 def test_hold_of_a_group_counts_at_once():
@@ -71,17 +71,17 @@ def test_hold_of_a_group_counts_at_once():
     hold = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
     change_group(group_id=FailureGroup.objects.get().pk, user=create_user("ann", "Operators"), changes=hold)
 
-    assert count() == {SET_ASIDE: 2}
+    assert count() == {SUSPENDED: 2}
 
 
 def test_disabled_schedule_sends_only_requested_letters():
     change(create_scheduled(3)[0], operator_disposition=Disposition.RETRY_NOW)
     PeriodicTask.objects.update(enabled=False)
 
-    assert count() == {AUTOMATIC: 1, PERSON: 2}
+    assert count() == {AUTOMATIC: 1, ATTENTION: 2}
 
 
-@pytest.mark.parametrize(("fields", "kind"), [*RUNS, ({"starts_at": None}, PERSON)])
+@pytest.mark.parametrize(("fields", "kind"), [*RUNS, ({"starts_at": None}, ATTENTION)])
 def test_runs_across_groups_cover_each_of_their_unchanged_letters_once(fields, kind):
     errors = ["KeyError: a", "KeyError: a", "OSError: b", "OSError: b"]
     _left_out, *selected = (create_letter(error=error, cause="terminal") for error in errors)
@@ -90,7 +90,7 @@ def test_runs_across_groups_cover_each_of_their_unchanged_letters_once(fields, k
         create_run(DeadLetter.objects.filter(pk__in=[each.pk for each in selected]), **{"starts_at": NOON} | fields)
     change(selected[-1], row_version=F("row_version") + 1)
 
-    assert count() == Counter([PERSON, PERSON, kind, kind])
+    assert count() == Counter([ATTENTION, ATTENTION, kind, kind])
 
 
 @pytest.mark.parametrize(("fields", "kind"), RUNS)
@@ -101,7 +101,7 @@ def test_run_of_the_policies_covers_the_scheduled_letters_of_its_source(fields, 
     group = FailureGroup.objects.get()
     create_run(kind=RunKind.SCHEDULE, has_gate=True, group_id=group.pk, sources=[INBOX], starts_at=NOON, **fields)
 
-    assert count() == Counter([PERSON, AUTOMATIC, kind])
+    assert count() == Counter([ATTENTION, AUTOMATIC, kind])
 
 
 @pytest.fixture
@@ -113,13 +113,13 @@ def outage(handlers):
     return handler
 
 
-def test_outage_needs_a_person_after_an_hour_even_without_alerts(outage):
+def test_outage_needs_attention_after_an_hour_even_without_alerts(outage):
     for _ in range(5):
         run_schedule(after=timedelta(minutes=12))
     assert count() == {AUTOMATIC: 1}
 
     run_schedule(after=timedelta(minutes=15))
-    assert count() == {PERSON: 1}
+    assert count() == {ATTENTION: 1}
 
     FailureGroup.objects.update(muted_until=TOMORROW)
     assert count() == {AUTOMATIC: 1}

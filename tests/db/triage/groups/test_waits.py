@@ -25,7 +25,7 @@ from tests.support.factories import NOON, create_letter, create_run
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("automatic_default")]
 
 TOMORROW = timezone.now() + timedelta(days=1)
-PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)
+ATTENTION, AUTOMATIC, SUSPENDED = (True, False), (False, True), (False, False)
 IN_FLIGHT = [{"code": "in_flight", "text": "Queued", "since": TOMORROW.isoformat()}]
 
 
@@ -42,20 +42,20 @@ def get_waits(**options):
 
 
 def classify(**options):
-    return {wait.decision: (wait.needs_person, wait.is_automatic) for wait in get_waits(**options)}
+    return {wait.decision: (wait.needs_attention, wait.is_automatic) for wait in get_waits(**options)}
 
 
 @pytest.mark.parametrize(
     ("fields", "decision", "expected"),
     [
-        ({"cause": "terminal"}, "manual", PERSON),
-        ({"cause": "terminal", "next_recovery_at": TOMORROW}, "manual", PERSON),
-        ({}, "manual", PERSON),
-        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", PERSON),
-        ({"warnings": IN_FLIGHT}, "in_flight", PERSON),
-        ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", PERSON),
+        ({"cause": "terminal"}, "manual", ATTENTION),
+        ({"cause": "terminal", "next_recovery_at": TOMORROW}, "manual", ATTENTION),
+        ({}, "manual", ATTENTION),
+        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", ATTENTION),
+        ({"warnings": IN_FLIGHT}, "in_flight", ATTENTION),
+        ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", ATTENTION),
         ({"recovery_status": RECOVERING}, "sent", AUTOMATIC),
-        ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", SET_ASIDE),
+        ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", SUSPENDED),
     ],
 )
 def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
@@ -70,9 +70,9 @@ def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
     ("fields", "expected"),
     [
         ({"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
-        ({"state": RunState.READY, "starts_at": None}, {"manual": PERSON}),
-        ({"state": RunState.PAUSED}, {"run_paused": SET_ASIDE}),
-        ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, {"run_paused": PERSON}),
+        ({"state": RunState.READY, "starts_at": None}, {"manual": ATTENTION}),
+        ({"state": RunState.PAUSED}, {"run_paused": SUSPENDED}),
+        ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, {"run_paused": ATTENTION}),
     ],
 )
 def test_letter_in_a_run_follows_the_run(fields, expected):
@@ -83,33 +83,33 @@ def test_letter_in_a_run_follows_the_run(fields, expected):
     assert classify() == expected
 
 
-def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted():
+def test_disabled_schedule_leaves_letters_to_an_operator_unless_the_group_is_muted():
     create_scheduled()
     PeriodicTask.objects.update(enabled=False)
-    assert classify() == {"schedule_disabled": PERSON}
+    assert classify() == {"schedule_disabled": ATTENTION}
 
     FailureGroup.objects.update(muted_until=TOMORROW)
-    assert classify() == {"schedule_disabled": SET_ASIDE}
+    assert classify() == {"schedule_disabled": SUSPENDED}
 
 
-def test_missing_handler_needs_a_person_unless_the_group_is_muted():
+def test_missing_handler_needs_attention_unless_the_group_is_muted():
     create_letter(cause="no_handler", dead_lettered_at=NOON)
     refingerprint.update_groups()
-    assert classify(now=NOON) == {"awaits_handler": PERSON}
+    assert classify(now=NOON) == {"awaits_handler": ATTENTION}
 
     FailureGroup.objects.update(muted_until=TOMORROW)
-    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
+    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SUSPENDED]
 
 
 @pytest.mark.parametrize(
     ("cause", "fields", "expected"),
     [
         ("terminal", {"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
-        ("terminal", {"state": RunState.STOPPED}, {"manual": PERSON}),
+        ("terminal", {"state": RunState.STOPPED}, {"manual": ATTENTION}),
         (
             "attempts_exhausted",
             {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN},
-            {"run_paused": PERSON},
+            {"run_paused": ATTENTION},
         ),
     ],
 )
