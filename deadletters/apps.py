@@ -29,7 +29,7 @@ class DeadLettersConfig(AppConfig):
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
         if apps.is_installed("django_celery_beat"):  # It saves this row after every change, even in bulk.
             post_save.connect(disabling.after_schedule_change, sender="django_celery_beat.PeriodicTasks")
-        pauses.recoveries_returned.connect(pausing.take_back_returned)
+        pauses.recoveries_returned.connect(pausing.withdraw_returned)
         connect_by_default(_open_celery_connector)
         fixtures.connect_receivers()
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), ALERT_PREFIX: AlertTransport()})

@@ -20,5 +20,5 @@ def after_schedule_change(**_: Any) -> None:
         lock_policies()
         is_automatic = Q(has_gate=True) | Q(kind=RunKind.BUILD_RETRY)
         for run in RecoveryRun.objects.filter(is_automatic, finished_at=None).order_by("pk").select_for_update():
-            store.take_back_items(run.pk)
+            store.withdraw_items(run.pk)
         cancel_unwanted_recoveries(is_schedule_enabled=False)  # A run can end before its messages have left.

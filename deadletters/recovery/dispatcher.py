@@ -198,7 +198,7 @@ def _may_automate(run: RecoveryRun) -> bool:
     if is_recovery_enabled():
         return True
     RecoveryRun.objects.filter(pk=run.pk).update(interrupted_at=Now())
-    store.take_back_items(run.pk)
+    store.withdraw_items(run.pk)
     return False
 
 

@@ -1,7 +1,7 @@
 """Pause and resume all recovery. `lifecycle/pauses.py` describes the rows.
 
 A pause withdraws the recoveries that are still queued. Their letters then wait in a run or for their policy, so
-resuming only has to end the pause. `TakenBack.need_person` counts the exceptions.
+resuming only has to end the pause. `Withdrawals.need_person` counts the exceptions.
 """
 
 from collections import defaultdict
@@ -42,7 +42,7 @@ RUN_REASON = "Taken back when recovery was paused"
 
 
 @dataclass(frozen=True, kw_only=True)
-class TakenBack:
+class Withdrawals:
     """The effect of a pause on the recoveries that were under way.
 
     Attributes:
@@ -71,7 +71,7 @@ class Result:
 
     is_changed: bool
     message: str
-    taken_back: TakenBack = TakenBack()
+    withdrawals: Withdrawals = Withdrawals()
 
 
 @transaction.atomic
@@ -97,13 +97,13 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
         SourcePause.with_recovery.update_or_create(
             source=RECOVERY, kind=RECOVERY, value=value, paused_by=actor.name, defaults=fields
         )
-    taken_back = take_back_queued(values)
+    withdrawals = withdraw_queued(values)
     if added:
-        after = {"sources": _describe_for_audit(added), **vars(taken_back)}
+        after = {"sources": _describe_for_audit(added), **vars(withdrawals)}
         log.record(actor=actor, action="pause_recovery", after=after, reason=reason)
     text = _("Paused recovery for %(sources)s.") if added else _("Recovery was already paused for %(sources)s.")
-    message = f"{text % {'sources': describe(values)}} {taken_back.describe()}".strip()
-    return Result(is_changed=bool(added), message=message, taken_back=taken_back)
+    message = f"{text % {'sources': describe(values)}} {withdrawals.describe()}".strip()
+    return Result(is_changed=bool(added), message=message, withdrawals=withdrawals)
 
 
 @transaction.atomic
@@ -172,27 +172,27 @@ def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
     return actor, tables
 
 
-def take_back_queued(sources: Collection[str] = (ALL_SOURCES,)) -> TakenBack:
+def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
     """Withdraw up to `MAX_CANCELLED` queued recoveries of paused sources. `timeouts.sweep` withdraws any others."""
     if not (paused := get_paused_sources()):
-        return TakenBack()
+        return Withdrawals()
     recovering = DeadLetter.objects.filter(paused.as_filter(), recovery_status=RECOVERING)
     if ALL_SOURCES not in sources:
         recovering = recovering.filter(source_table__in=sources)
     queued = recovering.filter(redelivered_at=None).order_by("-last_recovery_at")
-    withdrawn, need_person = _take_back(list(queued.values_list("pk", flat=True)[:MAX_CANCELLED]))
-    return TakenBack(withdrawn=withdrawn, need_person=need_person, too_late=recovering.count())
+    withdrawn, need_person = _withdraw(list(queued.values_list("pk", flat=True)[:MAX_CANCELLED]))
+    return Withdrawals(withdrawn=withdrawn, need_person=need_person, too_late=recovering.count())
 
 
-def take_back_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
+def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
     """Receive the signal `recoveries_returned`, and withdraw those recoveries if their source is paused.
 
     A recovery that was already running when the pause began therefore gets no further attempt.
     """
-    _take_back(letter_ids)
+    _withdraw(letter_ids)
 
 
-def _take_back(letter_ids: Sequence[UUID]) -> tuple[int, int]:
+def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     """Withdraw the letters' recoveries that are paused and still queued.
 
     If an operator sent a letter and no run has it now, start a run that sends it after the pause. Return the number of
@@ -201,7 +201,7 @@ def _take_back(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     rows = []
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
         batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
-        rows += fetch_all("SELECT * FROM deadletters_take_back_paused(%s::uuid[])", [batch])
+        rows += fetch_all("SELECT * FROM deadletters_withdraw_paused(%s::uuid[])", [batch])
     waiting = sum(row.is_waiting for row in rows)
     without_run = defaultdict(list)
     for row in rows:

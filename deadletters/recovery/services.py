@@ -239,7 +239,7 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
         raise _state_error(_("The run is not running."), "not_running")
     store.update_run(run_id, state=RunState.PAUSED)
     after: dict[str, Any] = {"state": RunState.PAUSED}
-    if withdrawn := store.take_back_items(run_id):
+    if withdrawn := store.withdraw_items(run_id):
         after["withdrawn"] = withdrawn
     _audit_and_wake(actor, run, "run_pause", after, reason)
 

@@ -32,7 +32,7 @@ def sweep() -> int:
     """End paused, cancelled, blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
     params: dict[str, Any] = {"limit": BATCH_ROWS, "timeout": OUTCOME_TIMEOUT, "lost_after": LOST_AFTER}
     with transaction.atomic():  # This comes first, so that recoveries that a pause has missed do not time out.
-        total = pausing.take_back_queued().withdrawn
+        total = pausing.withdraw_queued().withdrawn
     for _ in range(MAX_BATCHES):
         with transaction.atomic():
             count = claims.end_abandoned(BATCH_ROWS)

@@ -30,9 +30,9 @@ PAUSE_CHANGE = Shape(
 RECOVERY_PAUSE_CHANGE = Shape(
     "RecoveryPauseChange",
     **PAUSE_CHANGE.fields,
-    withdrawn=Integer("taken_back.withdrawn", help_text="Recoveries that were taken from their queues."),
-    need_person=Integer("taken_back.need_person", help_text="Those of them that are not sent again by themselves."),
-    too_late=Integer("taken_back.too_late", help_text="Recoveries that may still run."),
+    withdrawn=Integer("withdrawals.withdrawn", help_text="Recoveries that were taken from their queues."),
+    need_person=Integer("withdrawals.need_person", help_text="Those of them that are not sent again by themselves."),
+    too_late=Integer("withdrawals.too_late", help_text="Recoveries that may still run."),
 )
 
 

@@ -247,7 +247,7 @@ def test_lost_drainer_does_not_fail_the_canary(memory, operator):
     assert own(DeadLetter).get(recovery_status=HELD).hold_reason == "no_outcome"
 
 
-def test_cancelling_does_not_take_back_a_recovery_whose_claim_was_lost(operator):
+def test_cancelling_does_not_withdraw_a_recovery_whose_claim_was_lost(operator):
     RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, first_delay_seconds=0)
     worker = start_remote_run(operator, 1)
     (published,) = worker.claim()

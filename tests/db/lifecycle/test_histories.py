@@ -202,7 +202,7 @@ class Task:
         execute(statement, [[self.run.items.get().pk]])
 
     def pause_run(self):
-        execute("SELECT deadletters_take_back_items(%s)", [self.run.pk])
+        execute("SELECT deadletters_withdraw_items(%s)", [self.run.pk])
 
     def end_wait(self):
         execute("SELECT deadletters_end_wait(%s, clock_timestamp(), 1)", [self.run.pk])

@@ -261,7 +261,7 @@ def test_held_letter_gets_its_retry_when_it_is_released(broken_shop, operator):
     assert count_statuses() == {RECOVERED: 1}
 
 
-def test_clearing_the_field_takes_back_a_queued_retry(broken_shop):
+def test_clearing_the_field_cancels_a_queued_retry(broken_shop):
     broken_shop.order()
     broken_shop.start("1.0")
     dispatch_runs(AMPLE_SECONDS)

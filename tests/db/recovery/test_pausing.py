@@ -25,7 +25,7 @@ from deadletters.models import (
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import builds, pausing, services, store, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.pausing import TakenBack
+from deadletters.recovery.pausing import Withdrawals
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
 from deadletters.recovery.waits import WaitKind, get_wait
@@ -198,24 +198,24 @@ def test_recovery_that_starts_during_the_pause_waits(shop, operator, sender):
 
 
 @pytest.mark.parametrize("sender", SENDERS)
-def test_queued_recovery_is_taken_back(shop, operator, sender):
+def test_queued_recovery_is_cancelled(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
 
-    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1)
 
     assert not InboxMessage.objects.exists()
     assert_waits_for_resume(shop, operator, letter)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
-def test_recovery_between_two_attempts_is_taken_back(shop, operator, sender):
+def test_recovery_between_two_attempts_is_cancelled(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
     InboxMessage.objects.update(max_attempts=None)  # A canary has only one.
     shop.error = ConnectionRefusedError()
     drain()
     shop.error = None
 
-    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1)
 
     assert_waits_for_resume(shop, operator, letter)
 
@@ -224,7 +224,7 @@ def test_recovery_between_two_attempts_is_taken_back(shop, operator, sender):
 def test_recovery_that_was_too_late_gets_no_second_attempt(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
     with while_claimed():
-        assert pausing.pause(user=operator).taken_back == TakenBack(too_late=1)
+        assert pausing.pause(user=operator).withdrawals == Withdrawals(too_late=1)
 
     shop.error = ConnectionRefusedError()
     drain()
@@ -235,7 +235,7 @@ def test_recovery_that_was_too_late_gets_no_second_attempt(shop, operator, sende
     assert_waits_for_resume(shop, operator, letter)
 
 
-def test_sweep_takes_back_a_recovery_that_a_drainer_has_released(shop, operator):
+def test_sweep_cancels_a_recovery_that_a_drainer_has_released(shop, operator):
     queue_recovery(by_hand, shop, operator)
     with while_claimed():
         pausing.pause(user=operator)
@@ -300,7 +300,7 @@ def test_stopped_recovery_is_left_to_an_operator(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
     queue_services.stop(source=INBOX, message_id=InboxMessage.objects.get().pk, user=operator)
 
-    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=1)
 
     resume_and_wait(operator)
     assert shop.calls == 0
@@ -314,7 +314,7 @@ def test_delayed_recovery_is_left_to_an_operator(shop, operator, sender):
     drain()
     shop.error = None
 
-    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=1)
 
     resume_and_wait(operator)
     assert shop.handled == []
@@ -327,7 +327,7 @@ def test_automatic_recovery_of_a_stopped_run_returns_to_its_policy(shop, operato
     store.set_stop_reason(RecoveryRun.objects.get().pk, StopReason.TOO_MANY_FAILURES, failed=10, completed=10)
     dispatch_runs(AMPLE_SECONDS)
 
-    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=need_person)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=need_person)
 
     assert not RecoveryRun.objects.filter(kind=RunKind.MANUAL).exists()
     RecoveryPolicy.objects.update(retries_after_deploy=False)
@@ -441,7 +441,7 @@ def test_worker_of_a_paused_source_gets_the_recovery_after_the_resume(operator):
     letter = worker.fail()
     letter_services.recover(dead_letter_id=letter.pk, user=operator)
 
-    assert pausing.pause(user=operator, sources=[letter.source_table]).taken_back == TakenBack(withdrawn=1)
+    assert pausing.pause(user=operator, sources=[letter.source_table]).withdrawals == Withdrawals(withdrawn=1)
     dispatch_runs(AMPLE_SECONDS)
     assert worker.claim() == []
 
@@ -455,7 +455,7 @@ def test_recovery_with_a_choice_of_arguments_needs_attention(operator):
     letter_services.recover(dead_letter_id=letter.pk, user=operator)
     letter.tokens.update(by_position=True)
 
-    assert pausing.pause(user=operator).taken_back == TakenBack(withdrawn=1, need_person=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=1)
 
     assert get_decision(letter).needs_attention
 

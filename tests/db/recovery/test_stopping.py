@@ -94,7 +94,7 @@ STOPS = {
 
 
 @pytest.mark.parametrize("name", STOPS)
-def test_queued_recoveries_are_taken_back_and_do_not_count(work, operator, name):
+def test_queued_recoveries_are_cancelled_and_do_not_count(work, operator, name):
     stop, decisions = STOPS[name]
 
     stop(operator)
@@ -136,7 +136,7 @@ def test_deleting_a_policy_stops_the_letters_that_wait_at_its_gate(shop, operato
     assert shop.payloads == []
 
 
-def test_lower_limit_takes_back_only_a_send_beyond_it():
+def test_lower_limit_cancels_only_a_send_beyond_it():
     worker = ShopWorker()
     add_policy()
     worker.fail_task()
@@ -251,7 +251,7 @@ def test_interruption_does_not_use_up_the_day(shop, operator, is_paused):
     assert {letter.recovery_status for letter in own(DeadLetter)} == {RECOVERED}
 
 
-def test_later_letters_of_a_stream_are_taken_back_with_an_earlier_one(shop, operator):
+def test_later_letters_of_a_stream_are_cancelled_with_an_earlier_one(shop, operator):
     create_policy(first_delay_seconds=0)
     dead_letter_messages(4, stream="cart")
     shop.fix()

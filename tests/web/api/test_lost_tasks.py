@@ -185,7 +185,7 @@ def test_success_closes_the_letter_with_one_audit_entry(worker, status):
     assert OperatorAction.objects.get().dead_letter_id == letter.pk
 
 
-def test_success_takes_back_a_recovery_that_has_not_left(worker, admin_user):
+def test_success_cancels_a_recovery_that_has_not_left(worker, admin_user):
     worker.send(death())
     recover(admin_user)
 

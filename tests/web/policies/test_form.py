@@ -206,7 +206,7 @@ def delete_in_bulk(editor, policy):
 
 
 @pytest.mark.parametrize("stop", [make_manual, add_manual, Editor.delete, delete_in_bulk])
-def test_stopping_automation_takes_back_queued_recoveries_at_once(editor, worker, letter, stop):
+def test_stopping_automation_cancels_queued_recoveries_at_once(editor, worker, letter, stop):
     editor.save()
     apply.process_updates(seconds=AMPLE_SECONDS)
     pass_time(timedelta(minutes=2))

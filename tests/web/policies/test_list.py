@@ -115,7 +115,7 @@ def test_sends_count_for_the_policy_that_made_them(client):
     assert get_text(client.get(get_url("policy_list")), f"#policy-{policy.pk} [data-activity]") == "No recoveries"
 
 
-def test_move_takes_back_recoveries_and_moving_back_sends_them(client):
+def test_move_cancels_recoveries_and_moving_back_sends_them(client):
     worker, policy = RemoteWorker(), create("billing.*")
     create("*.charge", mode="manual")
     letter = worker.fail()

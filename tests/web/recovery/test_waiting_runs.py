@@ -127,7 +127,7 @@ def test_stopping_the_run_of_a_policy_says_that_its_letters_are_held(page, run):
 
 
 @pytest.mark.parametrize("interface", ["page", "api", "command"])
-def test_pause_takes_back_a_queued_canary(page, run, interface):
+def test_pause_cancels_a_queued_canary(page, run, interface):
     pass_time(MINUTE)
     dispatch_runs(AMPLE_SECONDS)
 

@@ -133,7 +133,7 @@ END $$;
 --
 -- Returns the ids of their letters. Locks: letters in id order, streams, messages, then occurrences and items. The caller
 -- has locked the run.
-CREATE FUNCTION deadletters_take_back_items(p_run uuid, p_now timestamptz DEFAULT clock_timestamp()) RETURNS uuid[]
+CREATE FUNCTION deadletters_withdraw_items(p_run uuid, p_now timestamptz DEFAULT clock_timestamp()) RETURNS uuid[]
 LANGUAGE plpgsql AS $$
 DECLARE
     v_letters uuid[] := ARRAY(
@@ -161,7 +161,7 @@ END $$;
 --     "Retry now". It is false if the person chose how the arguments are bound, because a new run would not repeat that choice.
 -- actor, is_due: who sent it, and whether that ended any wait for its ETA.
 -- Locks: letters, skipping locked ones, then as deadletters_withdraw_unsent.
-CREATE FUNCTION deadletters_take_back_paused(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION deadletters_withdraw_paused(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (dead_letter_id uuid, source text, is_waiting boolean, needs_run boolean, actor text, is_due boolean)
 LANGUAGE plpgsql{{by_key}} AS $$
 #variable_conflict use_column
