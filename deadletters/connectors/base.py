@@ -208,7 +208,7 @@ class ImportedMessage:
         return self.reason.failure_reason if isinstance(self.reason, SourceReason) else self.reason
 
     @property
-    def is_death(self) -> bool:
+    def is_crash(self) -> bool:
         return self.reason is SourceReason.WORKER_DIED
 
 
@@ -280,7 +280,7 @@ class Batch:
             them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
             imported later.
         refusals: Only for the reports of Deadletters' own Celery workers, like `retries` and `endings`.
-        is_inferred: Its deaths follow from the silence of a worker, which may still be running.
+        is_inferred: Its crashes follow from the silence of a worker, which may still be running.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
         acknowledged_cursor: Replaces `cursor` once `acknowledge` has returned.

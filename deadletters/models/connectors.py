@@ -105,7 +105,7 @@ class TaskDelivery(models.Model):
         worker_id, url: The worker that runs it, and the URL at which that worker reached the dashboard.
         is_restored: The record comes from a backup, so the task may have ended since.
         missed_checks, checked_at: See `connectors/celery/running.py`. A lost delivery keeps its missed checks for as
-            long as silence is the only evidence of its death.
+            long as silence is the only evidence of its crash.
         state: The Celery state in which the delivery has ended, "LOGGED_PROBLEM", or "".
         source_id, started_at, dead_letter_id: The task's ID, the start and the letter of a delivery that was lost.
     """

@@ -563,7 +563,7 @@ class DeadLetter(models.Model):
     def is_celery_task(self) -> bool:
         return isinstance(self.origin, dict) and self.origin.get("message_format") == CELERY_FORMAT
 
-    def count_deaths(self) -> int:
+    def count_crashes(self) -> int:
         """Query how many deliveries of the task were lost with their worker, and have reported no result since."""
         return TaskDelivery.objects.filter(dead_letter_id=self.pk, state="").count()
 

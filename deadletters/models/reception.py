@@ -67,5 +67,5 @@ HEARD_UNTIL = models.Func(
 )
 """Replaces `Now()` in a conclusion from silence, for a row that has a `source`.
 
-It does not fall back on `DATABASE`. Those workers may run the checks themselves, and would stay live after their death.
+It does not fall back on `DATABASE`. Those workers may run the checks themselves, and would stay live after their crash.
 """

@@ -25,7 +25,7 @@ from tests.support.workers import database_url, eventually
 WORKERS = 20
 CHECK_INTERVAL = timedelta(seconds=20)
 CHECKS = 9
-"""Three minutes, which is enough to find a death."""
+"""Three minutes, which is enough to find a crash."""
 
 
 @contextmanager
@@ -55,7 +55,7 @@ def fleet(request, transactional_db, tmp_path) -> Iterator[Fleet]:
 
 
 def run_next_check(silent_workers) -> None:
-    """Let one interval pass, in which only the other workers report. Then check for deaths and for a silent source."""
+    """Let one interval pass, in which only the other workers report. Then check for crashes and for a silent source."""
     for rows in (silent_workers, TaskDelivery.objects.all(), Reception.objects.all()):
         names = [field.name for field in rows.model._meta.get_fields() if isinstance(field, DateTimeField)]
         rows.update(**{name: F(name) - CHECK_INTERVAL for name in names})
@@ -69,7 +69,7 @@ def read_letters() -> list[Letter]:
 
 
 @pytest.mark.slow
-def test_outage_in_a_storm_leaves_one_letter_for_each_failure_and_no_false_death(fleet):
+def test_outage_in_a_storm_leaves_one_letter_for_each_failure_and_no_false_crash(fleet):
     with serve(fleet):
         fleet.start(WORKERS, seconds=0)
         running = fleet.start_endless_tasks(WORKERS)
@@ -98,18 +98,18 @@ def test_outage_in_a_storm_leaves_one_letter_for_each_failure_and_no_false_death
     assert not list(check_letters(read_letters(), failed=fleet.read_failures(), killed=[killed]))
 
 
-FAILURE, DEATH = Letter("failed", "task_raised", 1), Letter("killed", "worker_died", 1)
+FAILURE, CRASH = Letter("failed", "task_raised", 1), Letter("killed", "worker_died", 1)
 
 
 @pytest.mark.parametrize(
     "letters",
     [
-        pytest.param([DEATH], id="lost failure"),
-        pytest.param([FAILURE], id="missed death"),
-        pytest.param([FAILURE, FAILURE, DEATH], id="two letters"),
-        pytest.param([FAILURE._replace(occurrences=2), DEATH], id="two occurrences"),
-        pytest.param([FAILURE, DEATH, FAILURE._replace(task_id="other")], id="invented failure"),
-        pytest.param([FAILURE, DEATH, DEATH._replace(task_id="other")], id="false death"),
+        pytest.param([CRASH], id="lost failure"),
+        pytest.param([FAILURE], id="missed crash"),
+        pytest.param([FAILURE, FAILURE, CRASH], id="two letters"),
+        pytest.param([FAILURE._replace(occurrences=2), CRASH], id="two occurrences"),
+        pytest.param([FAILURE, CRASH, FAILURE._replace(task_id="other")], id="invented failure"),
+        pytest.param([FAILURE, CRASH, CRASH._replace(task_id="other")], id="false crash"),
     ],
 )
 def test_ledger_reports_a_broken_guarantee(letters):

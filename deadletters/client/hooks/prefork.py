@@ -6,7 +6,7 @@ from celery.concurrency.asynpool import AsynPool
 
 
 class JobKeepingPool(AsynPool):  # type: ignore[misc]
-    """Up to Celery 5.6.2, `flush` also forgets the running jobs, and so discards their results and their deaths."""
+    """Up to Celery 5.6.2, `flush` also forgets the running jobs, and so discards their results and their crashes."""
 
     def create_result_handler(self, **kwargs: Any) -> Any:
         handler = super().create_result_handler(**kwargs)

@@ -62,7 +62,7 @@ from deadletters.client.messaging.workflows import decode_call, get_workflow, ha
 from deadletters.client.sending.reporter import Dashboard, Reporter
 from deadletters.client.storage import journal
 from deadletters.client.storage.capture import Capture, describe_decode_error
-from deadletters.client.storage.deaths import TaskKey
+from deadletters.client.storage.crashes import TaskKey
 from deadletters.client.storage.deliveries import CRASH_LOOP, Deliveries, Delivery, describe_success
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
@@ -195,7 +195,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     delivery: Delivery | None = None
     follows_delivery: bool
     """Whether the broker has delivered this task before, so that it may have a letter."""
-    follows_death = False
+    follows_crash = False
     has_reached_soft_limit = False
     has_lost_process = False
     has_lost_connection = False
@@ -276,7 +276,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         warnings = set(get_earlier_warnings(self.message.headers, self.id))
-        if self.follows_death:  # A restart also redelivers tasks, which have not started.
+        if self.follows_crash:  # A restart also redelivers tasks, which have not started.
             warnings.add(INTERRUPTED_WARNING)
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
@@ -329,23 +329,23 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.expires and super().revoked():
             return True
         self.can_expire = True
-        return bool(super().revoked()) or (may_be_redelivered(self.message) and self.apply_death_cap())
+        return bool(super().revoked()) or (may_be_redelivered(self.message) and self.apply_crash_cap())
 
     def maybe_expire(self) -> bool:
         return self.can_expire and bool(super().maybe_expire())
 
-    def apply_death_cap(self) -> bool:
+    def apply_crash_cap(self) -> bool:
         """Look for deliveries of this task that died. Return True if it has therefore been stored and removed."""
         deliveries, cap = self.consumer.deliveries, self.consumer.capture.options.max_worker_deaths
         with _log_errors():
             self.consumer.report_lost_tasks()  # RabbitMQ redelivers as soon as another worker of this host dies.
-            deaths = deliveries.deaths.read(self.key)
-            self.follows_death = bool(deaths)
-            self.follows_delivery |= self.follows_death
+            crashes = deliveries.crashes.read(self.key)
+            self.follows_crash = bool(crashes)
+            self.follows_delivery |= self.follows_crash
             if (
                 cap
-                and len(deaths) >= cap
-                and deliveries.store_crash_loop(self.describe(), deaths, self.message.payload)
+                and len(crashes) >= cap
+                and deliveries.store_crash_loop(self.describe(), crashes, self.message.payload)
             ):
                 self.is_recorded = True
                 self.count(Outcome(states.FAILURE))
@@ -587,7 +587,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             has_logged_problem = bool(self.outcome and self.outcome.has_logged_problem(self.recovery))
             self.consumer.deliveries.end(self.delivery, state, has_logged_problem=has_logged_problem)
         if self.follows_delivery and not (self.is_requeued or self.is_interrupted):
-            self.consumer.deliveries.deaths.reset(self.key)
+            self.consumer.deliveries.crashes.reset(self.key)
 
     def find_workflow_warnings(self) -> Iterator[LetterWarning]:
         if not (self.has_returned or skips_workflow(self.message)):

@@ -328,7 +328,7 @@ class Reporter(threading.Thread):
 
         uncertain_spools = self.capture.uncertain_spools
         if not is_stopped:
-            self.worker.deliveries.deaths.prune()
+            self.worker.deliveries.crashes.prune()
             self.worker.deliveries.collect_others()
             self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
         have_warnings_changed = self.capture.uncertain_spools != uncertain_spools

@@ -41,14 +41,14 @@ from deadletters.client.messaging.messages import (
 )
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.storage.counts import TaskCounter
-from deadletters.client.storage.deaths import MAX_DEATHS
+from deadletters.client.storage.crashes import MAX_CRASHES
 from deadletters.client.storage.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.argument_reprs import find_hiding_reprs
 from deadletters.common.calls import describe_parameters
 from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
-from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
+from deadletters.common.failures.reasons import CRASH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
@@ -95,7 +95,7 @@ class Options:
         warn_if_temporary: Whether to warn about a spool that a restart or a new container would delete.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
-        max_worker_deaths: After this many deaths, a task is removed from the broker instead of being run again.
+        max_worker_deaths: After this many crashes, a task is removed from the broker instead of being run again.
         allow_pickle: Whether to publish a pickle that a remote dashboard sends. Unpickling can run any code.
     """
 
@@ -122,8 +122,8 @@ class Options:
             if type(getattr(self, name)) is not bool:
                 raise ValueError(f"{name} must be true or false.")
         cap = self.max_worker_deaths
-        if cap is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
-            raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_DEATHS}.")
+        if cap is not None and (type(cap) is not int or not 1 <= cap <= MAX_CRASHES):
+            raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_CRASHES}.")
 
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
         """Return which of a task's logged errors make a letter: all (ERROR_LOGGED), EXCEPTION_LOGGED or None."""
@@ -239,8 +239,8 @@ class Capture:
             # kombu has decompressed the body, unless that was the error.
             "compression": None if message.errors else headers.pop("compression", None),
             "time_limits": time_limits,
-            # A later release may be reporting the death.
-            "route": None if reason in DEATH_REASONS else list_routes(app).get(task_name),
+            # A later release may be reporting the crash.
+            "route": None if reason in CRASH_REASONS else list_routes(app).get(task_name),
         }
         if type(payload) is dict and type(payload.get("eta")) is str:  # Protocol 1.
             properties[ORIGINAL_PROPERTY]["eta"] = payload["eta"]

@@ -29,7 +29,7 @@ from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import ORIGINAL_PROPERTY
 from deadletters.client.storage import journal
 from deadletters.client.storage.capture import Capture, get_body_bytes
-from deadletters.client.storage.deaths import Deaths
+from deadletters.client.storage.crashes import Crashes
 from deadletters.client.storage.journal import Entry, Journal, Slot
 from deadletters.client.storage.spool import Record, Spool, create_record_id
 from deadletters.common.calls import describe_parameters
@@ -47,12 +47,12 @@ from deadletters.common.failures.warnings import (
 LONG_RUNNING_SECONDS = 3
 WARNING_SECONDS = 3600
 MIN_LOST_PROCESSES = 3
-"""A task that Celery requeues after losing its pool process gets a letter from this death on."""
+"""A task that Celery requeues after losing its pool process gets a letter from this crash on."""
 DIRECTORY_NAME = "journal"
 WORKER_DIED = Failure(message="The worker died while it was running the task.")
 CRASH_LOOP = Failure(message="The task was removed from the broker, because its worker kept dying while it ran.")
 CRASH_LOOP_WARNING = (
-    "The task has reached max_worker_deaths, so the broker will not deliver it again. Deaths while it ran: %d. "
+    "The task has reached max_worker_deaths, so the broker will not deliver it again. Crashes while it ran: %d. "
     "A neighbour, that is another task in the same worker, may have caused them. Recovery may kill a worker again."
 )
 
@@ -99,7 +99,7 @@ class Deliveries:
             "broker": describe_broker(app),
             "parameters": {str(name): describe_parameters(task.run) for name, task in app.tasks.items()},
         }
-        self.deaths = Deaths(capture.spool.directory / DIRECTORY_NAME)
+        self.crashes = Crashes(capture.spool.directory / DIRECTORY_NAME)
         self.journal: Journal | None = None
         self.active: dict[str, Delivery] = {}
         self.long_tasks: set[str] = set()
@@ -151,7 +151,7 @@ class Deliveries:
                 self._warn_about_write(error)
 
     def begin_shutdown(self) -> None:
-        """Stop counting deaths, and have all running tasks reported. This is safe in a signal handler."""
+        """Stop counting crashes, and have all running tasks reported. This is safe in a signal handler."""
         self.is_stopping = True
         if self.journal and os.getpid() == self._pid:  # A fork inherits the handler.
             journal.mark(self.journal.worker_slot, journal.STOPPING)
@@ -194,23 +194,23 @@ class Deliveries:
             delivery.is_answered = True
 
     def count_lost_process(self, delivery: Delivery, payload: Any) -> None:
-        """Count the death of a pool process whose task Celery requeues, which it does without a limit."""
+        """Count the crash of a pool process whose task Celery requeues, which it does without a limit."""
         task = delivery.values["task"]
         try:
-            if not self.is_stopping and self.deaths.add(task, create_record_id()):
-                deaths = self.deaths.read(task)
-                if len(deaths) >= MIN_LOST_PROCESSES:
-                    for record_id in deaths if len(deaths) == MIN_LOST_PROCESSES else deaths[-1:]:
+            if not self.is_stopping and self.crashes.add(task, create_record_id()):
+                crashes = self.crashes.read(task)
+                if len(crashes) >= MIN_LOST_PROCESSES:
+                    for record_id in crashes if len(crashes) == MIN_LOST_PROCESSES else crashes[-1:]:
                         entry = Entry(delivery.values | {"record_id": record_id}, delivery.read_progress())
                         self.capture.spool.store(self._describe(entry, self.worker, payload))
         except OSError as error:
             self._warn_about_write(error)
 
-    def store_crash_loop(self, values: dict[str, Any], deaths: list[str], payload: Any) -> bool:
+    def store_crash_loop(self, values: dict[str, Any], crashes: list[str], payload: Any) -> bool:
         """Store a task that has reached the cap. Return True if it is on the disk, so that the broker may forget it."""
-        # The ID is derived from the last death's, so the record sorts after it and a redelivery repeats it.
-        nanoseconds, _, suffix = deaths[-1].partition("-")
-        values = values | {"record_id": f"{int(nanoseconds) + 1}-{suffix}", "deaths": len(deaths)}
+        # The ID is derived from the last crash's, so the record sorts after it and a redelivery repeats it.
+        nanoseconds, _, suffix = crashes[-1].partition("-")
+        values = values | {"record_id": f"{int(nanoseconds) + 1}-{suffix}", "deaths": len(crashes)}
         record = self._describe(Entry(values, is_acknowledged=True), self.worker, payload, SourceReason.CRASH_LOOP)
         try:
             self.capture.spool.store(record | {"failed_at": datetime.now(UTC).isoformat()})
@@ -238,7 +238,7 @@ class Deliveries:
 
     def _collect_journal(self, path: Path, spool: Spool) -> None:
         worker = Entry(self.worker | {"worker": "", "build": ""}, journal.STOPPING)  # In case its entry is damaged.
-        deaths = Deaths(path.parent)
+        crashes = Crashes(path.parent)
         with journal.read_abandoned(path) as entries:
             for entry in entries:
                 if entry is None:
@@ -248,12 +248,12 @@ class Deliveries:
                 elif entry.progress in (journal.SUCCEEDED, journal.LOGGED_PROBLEM, journal.RETRIED):
                     for record in _describe_finished(entry):
                         spool.store(record)
-                    deaths.reset(entry.values["task"])
+                    crashes.reset(entry.values["task"])
                 elif entry.progress in (journal.STARTED, journal.SENT_ITSELF) or entry.is_acknowledged:
                     spool.store(self._describe(entry, worker.values))
                     self.last_loss = time.monotonic()
                     if not entry.is_acknowledged and worker.progress != journal.STOPPING:
-                        deaths.add(entry.values["task"], entry.values["record_id"])
+                        crashes.add(entry.values["task"], entry.values["record_id"])
 
     def _describe(
         self, entry: Entry, worker: dict[str, Any], payload: Any = None, reason: SourceReason = SourceReason.WORKER_DIED
@@ -336,7 +336,7 @@ def _has_run_long(request: Request | None) -> bool:
 
 
 def _get_start(values: dict[str, Any]) -> str:
-    """Return when a delivery began. The time of a death is unknown, and this one precedes any redelivery."""
+    """Return when a delivery began. The time of a crash is unknown, and this one precedes any redelivery."""
     return datetime.fromtimestamp(int(values["record_id"].partition("-")[0]) / 1e9, UTC).isoformat()
 
 

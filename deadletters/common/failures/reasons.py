@@ -72,7 +72,7 @@ class SourceReason(StrEnum):
 
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
-DEATH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
+CRASH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
 EXPIRY_REASONS = (SourceReason.EXPIRED, SourceReason.RETRY_EXPIRED)
 """The sender's deadline has passed, so policies treat these as the cause `expired`."""
 TIME_LIMIT_REASONS = (SourceReason.SOFT_TIME_LIMIT_EXCEEDED, SourceReason.TIME_LIMIT_EXCEEDED)

@@ -173,7 +173,7 @@ def _hash(value: object) -> str:
 
 def _prune_workers() -> None:
     """Delete each source's surplus of gone workers, and the places of pollers that are not live. Skips locked rows."""
-    # The row of a worker with running tasks is evidence in the decision on its death.
+    # The row of a worker with running tasks is evidence in the decision on its crash.
     running = TaskDelivery.objects.running().exclude(worker_id=None).values("worker_id")
     gone = SourceWorker.objects.filter(Q(is_stopped=True) | Q(last_seen_at__lt=HEARD_UNTIL - GONE_AFTER))
     # Workers that have lost records are kept first, because they must stay visible.

@@ -31,7 +31,7 @@ MAX_GAP = timedelta(seconds=30)
 RETURN_TIME = timedelta(seconds=38)
 """The client's longest wait before it repeats a heartbeat: a timeout or `Retry-After`, plus its back-off."""
 MAX_DELAY = timedelta(minutes=10)
-"""The most silence that is excused while only some requests fail. Otherwise a noisy client could hide all deaths."""
+"""The most silence that is excused while only some requests fail. Otherwise a noisy client could hide all crashes."""
 MAX_OUTAGE = timedelta(days=1)
 """A longer silence counts without evidence, because this process may have no route to the web server."""
 MAX_URLS = 8
@@ -86,7 +86,7 @@ def get_heard_until(source: str, receptions: Mapping[str, Reception], now: datet
 
 
 def check_if_late() -> None:
-    """Stand in for the periodic check, so that alerts can report the death of the workers that run it."""
+    """Stand in for the periodic check, so that alerts can report the crash of the workers that run it."""
     if Reception.objects.filter(source=DATABASE, checked_at__lt=Now() - MAX_GAP).exists():
         check()
 
@@ -134,7 +134,7 @@ def _advance_remote_source(
     if has_failed or not is_reachable:
         for url in unanswered:
             log.warning("dashboard_unreachable", source=reception.source, url=url, error=problems[url])
-    if not is_reachable and not has_failed:  # Without a route, an outage looks the same as the last worker's death.
+    if not is_reachable and not has_failed:  # Without a route, an outage looks the same as the last worker's crash.
         reached_at = now
     _advance(reception.source, now, reached_at=reached_at, has_failed=has_failed, answered=answered)
     return is_reachable

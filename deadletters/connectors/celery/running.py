@@ -18,7 +18,7 @@ from deadletters.base.timeouts import statement_timeout
 from deadletters.connectors.base import SourceKind
 from deadletters.connectors.celery import reception
 from deadletters.connectors.celery.reception import CHECK_INTERVAL, MAX_DELAY, MAX_OUTAGE
-from deadletters.connectors.importing.deaths import get_key
+from deadletters.connectors.importing.crashes import get_key
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import RunningTask, build_batch, parse_record
 from deadletters.connectors.registry import load_all_connectors

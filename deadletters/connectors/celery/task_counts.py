@@ -39,7 +39,7 @@ def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float 
     )
 
 
-def count_deaths(source: str, tasks: Iterable[str]) -> None:
+def count_crashes(source: str, tasks: Iterable[str]) -> None:
     """Count the runs that died with their workers as failures, unless the source's other runs are not counted."""
     if SourceWorker.objects.filter(source=source, counts_sequence__isnull=False).exists():
         add_counts(source, {task: {"failed": count} for task, count in Counter(tasks).items()})

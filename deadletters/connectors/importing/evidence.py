@@ -16,7 +16,7 @@ from django.db.models.functions import RowNumber
 
 from deadletters.audit import log
 from deadletters.base import wakeups
-from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
+from deadletters.common.failures.reasons import CRASH_REASONS, SourceReason
 from deadletters.common.failures.warnings import (
     LOST_DELIVERIES,
     ORIGINAL_MESSAGE,
@@ -25,7 +25,7 @@ from deadletters.common.failures.warnings import (
     LetterWarning,
     WarningCode,
 )
-from deadletters.connectors.importing.deaths import LOGGED_PROBLEM
+from deadletters.connectors.importing.crashes import LOGGED_PROBLEM
 from deadletters.connectors.importing.matching import get_fallback_id
 from deadletters.connectors.importing.sightings import Side, read_tallies
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
@@ -48,7 +48,7 @@ SUCCESS_WARNING = LetterWarning(
     WarningCode.DONE_BEFORE, "Another delivery of this message ran to its end. Recovering it may repeat the work."
 )
 MAX_EXAMINED = 1_000
-"""The most deaths of one letter that are examined."""
+"""The most crashes of one letter that are examined."""
 
 _EVENTS = {"SUCCESS": Event.SUCCEED, "RETRY": Event.REDELIVER, "REVOKED": Event.DISCARD, "IGNORED": Event.DISCARD}
 """By the state in which a delivery has ended. After a FAILURE, the letter stays open for the real error."""
@@ -65,22 +65,22 @@ class _Evidence:
     Attributes:
         successes: Those that the letter's own source has reported.
         has_success: A source that may change the letter has reported any success with its ID.
-        deaths: Its lost deliveries, newest first.
+        crashes: Its lost deliveries, newest first.
         dequeued: When the message of each recovery left its queue for good, by the `delivery` of a warning.
     """
 
     letter: DeadLetter
     successes: SuccessTimes = field(default_factory=SuccessTimes)
     has_success: bool = False
-    deaths: list[TaskDelivery] = field(default_factory=list)
+    crashes: list[TaskDelivery] = field(default_factory=list)
     dequeued: dict[str, datetime | None] = field(default_factory=dict)
 
-    def list_death_states(self) -> list[str]:
-        """Return how each death has ended after all, or "". A success settles the earlier deaths too."""
+    def list_crash_states(self) -> list[str]:
+        """Return how each crash has ended after all, or "". A success settles the earlier crashes too."""
         states: list[str] = []
-        for death in self.deaths:
-            has_succeeded = states[-1:] == ["SUCCESS"] or self.successes.settles_death(death.started_at)
-            states.append("SUCCESS" if has_succeeded else death.state)
+        for crash in self.crashes:
+            has_succeeded = states[-1:] == ["SUCCESS"] or self.successes.settles_crash(crash.started_at)
+            states.append("SUCCESS" if has_succeeded else crash.state)
         return states
 
     def find_final_state(self) -> str:
@@ -91,12 +91,12 @@ class _Evidence:
         failed_at = letter.last_failed_at or letter.dead_lettered_at
         if succeeded_at and not letter.original_id and succeeded_at >= max(failed_at, letter.reopened_at or failed_at):
             return "SUCCESS"
-        states = self.list_death_states()
+        states = self.list_crash_states()
         if not states or not all(states):
             return ""
         # Only the reopening of finished work sets `reopened_at`.
         reopened_at = letter.reopened_at if states[0] == "SUCCESS" else letter.decided_at or letter.reopened_at
-        if reopened_at and (self.deaths[0].started_at or failed_at) < reopened_at:
+        if reopened_at and (self.crashes[0].started_at or failed_at) < reopened_at:
             return ""
         recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED).aggregate(
             last=Max("number", default=0)
@@ -104,12 +104,12 @@ class _Evidence:
         failures = letter.occurrences.filter(number__gt=recovered["last"])
         return "" if failures.exclude(source_reason=SourceReason.WORKER_DIED).exists() else states[0]
 
-    def find_death_code(self) -> WarningCode | None:
-        """Return the code of the warning that the deaths still need."""
-        states = self.list_death_states()
-        if any(death.missed_checks and not state for death, state in zip(self.deaths, states, strict=True)):
+    def find_crash_code(self) -> WarningCode | None:
+        """Return the code of the warning that the crashes still need."""
+        states = self.list_crash_states()
+        if any(crash.missed_checks and not state for crash, state in zip(self.crashes, states, strict=True)):
             return WarningCode.MAY_BE_RUNNING
-        is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in DEATH_REASONS
+        is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in CRASH_REASONS
         return None if all(states) and is_explained and len(states) < MAX_EXAMINED else WarningCode.MAY_HAVE_RUN
 
     def has_left_queue(self, warning: dict[str, Any]) -> bool:
@@ -117,8 +117,8 @@ class _Evidence:
         if warning["code"] != WarningCode.IN_FLIGHT or "delivery" not in warning:
             return False
         failed_at = datetime.fromisoformat(warning["failed_at"])
-        for death, state in zip(self.deaths, self.list_death_states(), strict=True):
-            if death.started_at == failed_at and state in ("SUCCESS", LOGGED_PROBLEM, "REVOKED", "IGNORED"):
+        for crash, state in zip(self.crashes, self.list_crash_states(), strict=True):
+            if crash.started_at == failed_at and state in ("SUCCESS", LOGGED_PROBLEM, "REVOKED", "IGNORED"):
                 return True
         times = [self.dequeued.get(warning["delivery"])]
         if warning["delivery"] == ORIGINAL_MESSAGE:
@@ -139,14 +139,14 @@ class _Evidence:
         """Return the warnings that the letter should store."""
         warnings = [each for each in self.letter.warnings or () if not self.has_left_queue(each)]
         warnings = self.compare_deliveries(warnings, now)
-        if self.deaths:
-            code = self.find_death_code()
+        if self.crashes:
+            code = self.find_crash_code()
             warnings = [each for each in warnings if each.get("delivery") != LOST_DELIVERIES or each["code"] == code]
             if code and not any(each.get("delivery") == LOST_DELIVERIES for each in warnings):
                 warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
                 warnings.insert(0, warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
                 warnings.sort(key=lambda each: each["code"] != WarningCode.DONE_BEFORE)
-        has_returned = self.has_success or any(death.state in ("SUCCESS", LOGGED_PROBLEM) for death in self.deaths)
+        has_returned = self.has_success or any(crash.state in ("SUCCESS", LOGGED_PROBLEM) for crash in self.crashes)
         if has_returned and not _has_done_before(warnings):
             warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})
         return warnings
@@ -227,10 +227,10 @@ def _skip_sent_items(letter_ids: Collection[UUID], now: datetime) -> None:
 def _gather(letters: list[DeadLetter]) -> list[_Evidence]:
     evidence = {letter.pk: _Evidence(letter) for letter in letters}
     rank = Window(RowNumber(), partition_by="dead_letter_id", order_by=F("started_at").desc())
-    deaths = TaskDelivery.objects.filter(dead_letter_id__in=list(evidence)).annotate(rank=rank)
-    for death in deaths.filter(rank__lte=MAX_EXAMINED).order_by("-started_at"):
-        if death.dead_letter_id:
-            evidence[death.dead_letter_id].deaths.append(death)
+    crashes = TaskDelivery.objects.filter(dead_letter_id__in=list(evidence)).annotate(rank=rank)
+    for crash in crashes.filter(rank__lte=MAX_EXAMINED).order_by("-started_at"):
+        if crash.dead_letter_id:
+            evidence[crash.dead_letter_id].crashes.append(crash)
     tokens = RecoveryToken.objects.filter(dead_letter__in=[letter.pk for letter in letters if letter.warnings])
     for letter_id, cycle, dequeued_at in tokens.exclude(dequeued_at=None).values_list(
         "dead_letter", "cycle", "dequeued_at"

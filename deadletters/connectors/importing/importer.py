@@ -16,7 +16,7 @@ from django.db.models.functions import Now
 from deadletters.common.text import escape_controls
 from deadletters.connectors import destinations
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Success
-from deadletters.connectors.importing import deaths, evidence
+from deadletters.connectors.importing import crashes, evidence
 from deadletters.connectors.importing.salvage import store_or_salvage
 from deadletters.connectors.importing.storage import ImportOutcome, find_succeeded_letters, lock_imports
 from deadletters.connectors.importing.successes import save_successes
@@ -202,12 +202,12 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     """Store a batch in the caller's transaction, and count its messages by outcome."""
     receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
-    has_deliveries = batch.endings or any(message.is_death for message in batch.messages)
+    has_deliveries = batch.endings or any(message.is_crash for message in batch.messages)
     if batch.successes or (batch.messages and (receipts or batch.refusals or batch.retries or has_deliveries)):
         lock_imports(connector, batch.messages)
     successes = [Success(each) if isinstance(each, str) else each for each in batch.successes]
     save_successes(connector.name, successes)
-    messages, letter_ids = deaths.update_deliveries(connector.name, batch)
+    messages, letter_ids = crashes.update_deliveries(connector.name, batch)
     letter_ids += find_succeeded_letters(connector, successes)
     reported_ids = []
     is_mixed = sum(map(bool, (receipts, batch.messages, letter_ids))) > 1

@@ -8,7 +8,7 @@
 | by token or by ID        | this report has been imported before            | IGNORE the report               |
 | by token                 | a receipt shows that it has succeeded since     | IGNORE the report               |
 | by token or by ID        | the other side has reported this task's failure | PAIR the two, as one occurrence |
-| by token or by ID        | it is a death that later events have overtaken  | IGNORE the report               |
+| by token or by ID        | it is a crash that later events have overtaken  | IGNORE the report               |
 | by token or by ID        |                                                 | REOPEN, with a new occurrence   |
 
 A team's own consumer may drop the token. Its message gets that of a recovery with the same `Likeness` that was sent
@@ -180,8 +180,8 @@ class Candidate(NamedTuple):
         return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
 
     def has_overtaken(self, message: ImportedMessage) -> bool:
-        """Return True if a message is the death of a delivery from before the letter's recovery or its real error."""
-        if not message.is_death or not message.failed_at:
+        """Return True if a message is the crash of a delivery from before the letter's recovery or its real error."""
+        if not message.is_crash or not message.failed_at:
             return False
         if self.status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
             return bool(not message.token and self.last_recovery_at and message.failed_at < self.last_recovery_at)

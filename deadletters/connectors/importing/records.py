@@ -19,7 +19,7 @@ from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.chain import SOFT_TIME_LIMIT
 from deadletters.common.failures.failure import Failure
-from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, TIME_LIMIT_REASONS, SourceReason
+from deadletters.common.failures.reasons import CRASH_REASONS, SOURCE_REASONS, TIME_LIMIT_REASONS, SourceReason
 from deadletters.common.failures.warnings import (
     REDELIVERED_WARNING,
     TIME_LIMIT_WARNING,
@@ -188,7 +188,7 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     # Some languages send every field that they know, as null.
     has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
-    if values.get("source_reason") in DEATH_REASONS:
+    if values.get("source_reason") in CRASH_REASONS:
         message["failed_at"] = _read_utc_time(values, "failed_at")
     # A warning stops automatic recovery, which must not depend on the worker. That of a redelivery may be cleared.
     is_warned = any(each.code == WarningCode.MAY_HAVE_RUN and each != REDELIVERED_WARNING for each in warnings)
@@ -214,7 +214,7 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
 
 def _find_interruption(values: Mapping[str, Any]) -> LetterWarning | None:
     """Return the warning for a task that was stopped at an unknown point of its work."""
-    if values.get("source_reason") in DEATH_REASONS:
+    if values.get("source_reason") in CRASH_REASONS:
         return WORKER_DIED_WARNING
     # If the limit has caused another error, clients of version 0.3.0 report it only in the traceback.
     if values.get("source_reason") in TIME_LIMIT_REASONS or SOFT_TIME_LIMIT in values.get("error", ""):

@@ -117,7 +117,7 @@ class RowBuilder:
                 warning |= {"delivery": delivery, "failed_at": failed_at}
             elif (code, text) == REDELIVERED_WARNING:
                 warning["delivery"] = get_message_key(message.token, message.headers)
-            elif code == WarningCode.MAY_HAVE_RUN and message.is_death and code not in codes:
+            elif code == WarningCode.MAY_HAVE_RUN and message.is_crash and code not in codes:
                 warning["delivery"] = LOST_DELIVERIES
             elif code == WarningCode.MAY_NOT_RETURN:
                 warning["has_receipts"] = self.connector.sends_receipts
@@ -376,9 +376,9 @@ def _get_reported_time(message: ImportedMessage) -> datetime | None:
 def _choose_failure_time(message: ImportedMessage) -> datetime | None:
     """Return the time to store for a failure, or None for the time of the import."""
     failed_at = _get_reported_time(message)
-    if failed_at is None or not message.is_death:
+    if failed_at is None or not message.is_crash:
         return failed_at
-    # A death has the time at which its task started, which alerts would take for old news. The time of the import is
+    # A crash has the time at which its task started, which alerts would take for old news. The time of the import is
     # closer, but a receipt or an erasure since the start must still count as later.
     if message.token or Erasure.objects.filter(started_at__gte=failed_at).exists():
         return failed_at
@@ -403,10 +403,10 @@ def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
 
 
 def _count_deliveries(message: ImportedMessage, side: Side) -> Tally | None:
-    """Return what a report adds to the tally of its message. A death is not known to be a failure."""
+    """Return what a report adds to the tally of its message. A crash is not known to be a failure."""
     if side is Side.BROKER and message.reason is SourceReason.MAX_RECEIVES_EXCEEDED:
         return Tally(get_message_key(message.token, message.headers), deliveries=message.attempts)
     is_queued = any(code == WarningCode.IN_FLIGHT for code, _ in _select_warnings(list(message.warnings)))
-    if side is Side.WORKER and is_queued and not message.is_death:
+    if side is Side.WORKER and is_queued and not message.is_crash:
         return Tally(get_message_key(message.token, message.headers), failures=1)
     return None

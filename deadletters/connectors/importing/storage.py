@@ -16,7 +16,7 @@ from deadletters.base import wakeups
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind, Success
-from deadletters.connectors.importing import deaths, evidence
+from deadletters.connectors.importing import crashes, evidence
 from deadletters.connectors.importing.matching import (
     Arrival,
     Effect,
@@ -95,7 +95,9 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         results |= _store_one_per_letter(builder, pending)
         pending = {index: arrival for index, arrival in pending.items() if index not in results}
 
-    deaths.link_letters(connector.name, ((messages[index], result.dead_letter_id) for index, result in results.items()))
+    crashes.link_letters(
+        connector.name, ((messages[index], result.dead_letter_id) for index, result in results.items())
+    )
     successes = MessageSuccess.objects.filter(source_id__in=[arrival.source_id for arrival in arrivals])
     succeeded = set(successes.values_list("source_id", flat=True))
     evidence.settle(
@@ -103,7 +105,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
             result.dead_letter_id
             for index, result in results.items()
             if result.outcome is not ImportOutcome.CREATED
-            or messages[index].is_death
+            or messages[index].is_crash
             or arrivals[index].source_id in succeeded
         }
     )

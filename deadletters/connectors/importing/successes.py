@@ -29,7 +29,7 @@ class SuccessTimes(NamedTuple):
     same_call: datetime | None = None
     logged_problem: datetime | None = None
 
-    def settles_death(self, started_at: datetime | None) -> bool:
+    def settles_crash(self, started_at: datetime | None) -> bool:
         return any(time and started_at and time >= started_at for time in (self.unknown_call, self.same_call))
 
 

@@ -13,7 +13,7 @@ HEARTBEAT_INTERVAL = timedelta(seconds=20)
 WORKERS_PER_INTERVAL = 250
 """Heartbeats cannot be batched, so each multiple of this many workers adds `HEARTBEAT_INTERVAL` between them."""
 MAX_HEARTBEAT_DELAY = timedelta(seconds=40)
-"""A death is found this much later."""
+"""A crash is found this much later."""
 POLL_INTERVAL = timedelta(seconds=2)
 OVERDUE = timedelta(seconds=1)
 """How long a recovery is left to the pollers. After that, they may be gone or too few, so heartbeats call for help."""

@@ -63,8 +63,8 @@ def imagine_failures(policy: RecoveryPolicy, source: str, message_type: str) -> 
     error = {"error_class": policy.error_class, "error_code": policy.error_code}
     kinds = [LetterFacts(source, message_type, cause, policy.failure_reason, **error) for cause in causes]
     if policy.mode == PolicyMode.REPEAT and Cause.IMPORTED in causes:
-        death = SourceReason.WORKER_DIED
-        kinds.append(LetterFacts(source, message_type, Cause.IMPORTED, death.failure_reason, death))
+        crash = SourceReason.WORKER_DIED
+        kinds.append(LetterFacts(source, message_type, Cause.IMPORTED, crash.failure_reason, crash))
     return kinds
 
 

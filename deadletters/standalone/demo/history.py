@@ -253,7 +253,7 @@ def create_history() -> int:
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
         store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
-    _count_runs(database_now())  # A death has the time of its report, which may be in the next hour.
+    _count_runs(database_now())  # A crash has the time of its report, which may be in the next hour.
 
     for order, _ in _generate_failures(RETRYING, random, now):
         send(RETRYING.message_type, order, stream=get_stream(order), max_attempts=RETRYING_ATTEMPTS)

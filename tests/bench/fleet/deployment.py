@@ -192,7 +192,7 @@ class Fleet(ExitStack):
         return json.loads(self.simulator.stdout.readline())
 
     def start_endless_tasks(self, simulated: int) -> int:
-        """Give each worker a task that a false death would report, and add a victim with one. Return their number."""
+        """Give each worker a task that a false crash would report, and add a victim with one. Return their number."""
         self.victim = self.start_real_worker("victim", "victim", self.ports[-1])
         self.call("run_tasks", count=simulated, seconds=FOREVER_SECONDS)
         names = ["victim", *(f"real-{number}" for number in range(REAL_WORKERS))]
@@ -202,7 +202,7 @@ class Fleet(ExitStack):
         return simulated + len(names)
 
     def kill_victim(self) -> str:
-        """Return the ID of its task. No other worker reads its journal, so only the dashboard can find the death."""
+        """Return the ID of its task. No other worker reads its journal, so only the dashboard can find the crash."""
         os.killpg(self.victim.pid, signal.SIGKILL)
         self.victim.wait()
         return "victim"

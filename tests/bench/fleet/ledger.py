@@ -36,13 +36,13 @@ def read_failures(path: Path) -> dict[str, float]:
 def check_letters(letters: Sequence[Letter], *, failed: Collection[str], killed: Collection[str]) -> Iterator[str]:
     """Describe each way in which the letters differ from one for each task that has failed or was killed."""
     counts = Counter(letter.task_id for letter in letters)
-    deaths = {letter.task_id for letter in letters if letter.reason == "worker_died"}
+    crashes = {letter.task_id for letter in letters if letter.reason == "worker_died"}
     problems = {
         "Failures without a letter": set(failed) - set(counts),
         "Failures stored twice": {each.task_id for each in letters if counts[each.task_id] > 1 or each.occurrences > 1},
-        "Letters without a failure": set(counts) - deaths - set(failed),
-        "False deaths": deaths - set(killed),
-        "Deaths that were not found": set(killed) - deaths,
+        "Letters without a failure": set(counts) - crashes - set(failed),
+        "False crashes": crashes - set(killed),
+        "Crashes that were not found": set(killed) - crashes,
     }
     for problem, task_ids in problems.items():
         if task_ids:

@@ -28,7 +28,7 @@ LONG_TASKS, LONG_TASK_SECONDS = 2_000, 30
 STARTS_PER_SECOND = 20
 SEED_LETTERS = 60
 """More than a page, so that the list does the same work before and during a storm."""
-DEATH_SECONDS = 190
+CRASH_SECONDS = 190
 """A worker that is not heard counts as dead after up to 100 seconds and four checks, 20 seconds apart."""
 MAX_CATCH_UP_SECONDS = 360
 
@@ -82,7 +82,7 @@ def fleet_outage(bench: Bench) -> None:
         killed = run.interrupt_storm()
         if errors := run.check_after_outage(killed):
             sys.exit("\n".join([*errors, "FAILED"]))
-    print("  OK: one letter for each failure, no false death and no false alert; the real ones were found", flush=True)
+    print("  OK: one letter for each failure, no false crash and no false alert; the real ones were found", flush=True)
 
 
 @contextmanager
@@ -262,7 +262,7 @@ class Run:
         return killed
 
     def check_after_outage(self, killed: str) -> list[str]:
-        """Let the storm go on until the backlog is stored, and wait for the deaths and alerts. Return the errors."""
+        """Let the storm go on until the backlog is stored, and wait for the crashes and alerts. Return the errors."""
         backlog, meter = self.fleet.read_failures(), Meter(self)
         deadline = meter.time + MAX_CATCH_UP_SECONDS
 
@@ -274,13 +274,13 @@ class Run:
         self.report_memory("memory")
         self.observe_until(meter.time + STORM_SECONDS / 2 * self.bench.time_scale)
         self.fleet.call("end_storm")
-        report_time("real death found after", self.wait_until_visible([killed], deadline - time.monotonic()))
-        self.observe_until(max(meter.time + DEATH_SECONDS * self.bench.time_scale, time.monotonic() + 5))
+        report_time("real crash found after", self.wait_until_visible([killed], deadline - time.monotonic()))
+        self.observe_until(max(meter.time + CRASH_SECONDS * self.bench.time_scale, time.monotonic() + 5))
         self.wait_until_visible(self.fleet.read_failures(), deadline - time.monotonic())
         wait_for(lambda: self.observe() or SILENT_SOURCE in self.alerts, deadline - time.monotonic(), interval=1)
 
         errors = self.check_ledger([killed])
-        # The ledger would also be right if there had been no storm, or no task for a false death to report.
+        # The ledger would also be right if there had been no storm, or no task for a false crash to report.
         if len(backlog) < 0.9 * FAILURES_PER_SECOND * self.bench.scale * OUTAGE_SECONDS * self.bench.time_scale:
             errors.append(f"The simulator made only {len(backlog):,} failures before the restart.")
         sql = "SELECT DISTINCT worker_id FROM deadletters_task_deliveries WHERE record IS NOT NULL"

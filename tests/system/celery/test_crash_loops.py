@@ -90,7 +90,7 @@ def test_running_neighbours_reach_the_cap_and_a_prefetched_task_does_not(deploy)
 
 
 @pytest.mark.parametrize(("pool", "remap"), [("solo", ""), ("prefork", "SIGQUIT")])
-def test_death_after_sigterm_is_not_counted(deploy, pool, remap):
+def test_crash_after_sigterm_is_not_counted(deploy, pool, remap):
     options = {"variables": {"REMAP_SIGTERM": remap}, "CELERY_WORKER_SOFT_SHUTDOWN_TIMEOUT": 600}
     project = Project(deploy, Setup(pool, "classic", reporting="http"), max_worker_deaths=1, **options)
     task_id = project.send("wait_for_release_late")

@@ -59,7 +59,7 @@ class DoomedProject(Project):
             "exactly the unfinished tasks have open letters",
         )
 
-    def check_deaths(self):
+    def check_crashes(self):
         self.check_ledger()
         for letter in OPEN_LETTERS.all():
             assert (letter.source_reason, letter.occurrence_count, letter.next_recovery_at) == ("worker_died", 1, None)
@@ -76,7 +76,7 @@ def test_journal_gives_letters_that_can_be_recovered(deploy, setup):
     project.deployment.kill_worker()
     project.deployment.restart_worker()
 
-    project.check_deaths()
+    project.check_crashes()
     project.release()
     assert project.recover(early).recovery_status == RecoveryStatus.RECOVERED
     first, second = (
@@ -96,12 +96,12 @@ def test_only_worker_gets_letters_although_it_never_returns_with_its_disk(deploy
     project.lose_disk()
     check_workers(8)
 
-    project.check_deaths()
+    project.check_crashes()
     assert not TaskDelivery.objects.running().exists()
 
 
 @in_setups("prefork-http")
-def test_end_of_a_grace_period_is_one_death_even_if_the_journal_turns_up(deploy, setup):
+def test_end_of_a_grace_period_is_one_crash_even_if_the_journal_turns_up(deploy, setup):
     project = DoomedProject(deploy, setup)
     task_ids = project.start_tasks("wait_for_release", "wait_for_release")
     project.deployment.signal_worker(signal.SIGTERM)
@@ -126,7 +126,7 @@ def test_frozen_worker_corrects_its_letters_when_it_resumes(deploy, setup):
     project.wait_until_reported(succeeding + failing)
     with project.deployment.freeze_worker():
         check_workers(8)
-        project.check_deaths()
+        project.check_crashes()
 
     project.release()
     project.deployment.stop_worker()
@@ -154,7 +154,7 @@ def test_redelivered_task_that_succeeds_leaves_no_open_letter(deploy, setup, is_
             valkey.zadd(index, dict.fromkeys(valkey.zrange(index, 0, -1), 1))
     project.deployment.restart_worker()
     if is_disk_kept:
-        project.check_deaths()
+        project.check_crashes()
 
     project.release()
     project.wait_for("acknowledged", task_id)
@@ -165,7 +165,7 @@ def test_redelivered_task_that_succeeds_leaves_no_open_letter(deploy, setup, is_
     assert not TaskDelivery.objects.running().exists()
 
 
-def test_outage_of_the_web_server_or_its_database_is_not_a_death(deploy):
+def test_outage_of_the_web_server_or_its_database_is_not_a_crash(deploy):
     port = get_free_port()
     with serve_dashboard(port) as url:
         project = DoomedProject(deploy, Setup("threads", reporting="http"), variables={"DEADLETTERS_URL": url})
@@ -183,7 +183,7 @@ def test_outage_of_the_web_server_or_its_database_is_not_a_death(deploy):
     assert (DeadLetter.objects.count(), TaskDelivery.objects.running().count()) == (0, 0)
 
 
-def test_outage_of_a_shared_database_is_not_a_death(deploy):
+def test_outage_of_a_shared_database_is_not_a_crash(deploy):
     project = DoomedProject(deploy, Setup("prefork"))
     (task_id,) = project.start_tasks("wait_for_release")
     project.wait_until_reported([task_id])

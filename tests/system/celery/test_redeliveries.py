@@ -53,7 +53,7 @@ def test_task_that_sqs_delivers_again_is_closed_or_stops_waiting(deploy, reporti
 
 
 @pytest.mark.parametrize("task", ["log_after_release", "warn_after_release"])
-def test_redelivery_that_logs_a_problem_does_not_close_the_letter_of_a_death(deploy, settings, task):
+def test_redelivery_that_logs_a_problem_does_not_close_the_letter_of_a_crash(deploy, settings, task):
     project = Project(deploy, Setup("prefork"))
     task_id = project.send(task)
     project.wait_for("started", task_id)

@@ -72,8 +72,8 @@ class Night:
                 self.wait_for_deliveries("acknowledged")
                 self.deployment.kill_worker()
         self.deployment.restart_worker()
-        deaths = DeadLetter.objects.filter(source_reason=SourceReason.WORKER_DIED)
-        eventually(lambda: deaths.count() == 2, "both deaths are stored")
+        crashes = DeadLetter.objects.filter(source_reason=SourceReason.WORKER_DIED)
+        eventually(lambda: crashes.count() == 2, "both crashes are stored")
 
     def end_outage(self):
         """Return the recipients of the mails that arrive."""
@@ -127,7 +127,7 @@ def test_two_outages_are_announced_and_finished_without_an_operator(night):
     night.settle()
     night.kill_worker_before_it_sends("hana")
     night.settle()
-    # The worker's death is another group, to which the canary's letter has moved.
+    # The worker's crash is another group, to which the canary's letter has moved.
     assert night.take_notifications(1) == [("", NEW)]
     assert night.end_outage() == ["dan", "eva", "finn", "gus", "hana"]
     assert night.take_notifications(2) == [("", ENDED), ("", ENDED)]

@@ -286,7 +286,7 @@ def test_records_of_uncertain_ownership_are_reported_until_they_are_moved(start,
     assert (line in SourceWorker.objects.get().warnings, list_identities()) == (False, [task_id])
 
 
-def test_the_death_of_the_reporter_is_logged(start, capfd):
+def test_the_crash_of_the_reporter_is_logged(start, capfd):
     service = start()
     service.capture.find_warnings = None
 

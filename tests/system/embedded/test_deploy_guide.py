@@ -141,7 +141,7 @@ def test_first_failure_is_alerted_and_survives_a_kill_and_a_move(machine, shared
     machine.run(LOAD_VARIABLES + read_block("Back up"))
     assert (shared_tmp / "deadletters" / "deadletters.dump").stat().st_mode & 0o777 == 0o600
     pids = [machine.launcher.pid, *processes.find_orphans(machine.data), *server_pids(machine.data)]
-    for signum in (signal.SIGSTOP, signal.SIGKILL):  # No process gets to react to the death of another.
+    for signum in (signal.SIGSTOP, signal.SIGKILL):  # No process gets to react to the crash of another.
         for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signum)

@@ -126,7 +126,7 @@ def test_progress_decides_the_records_and_the_count(old, new, marks, kinds, is_q
 
     assert [record["kind"] for record in records] == kinds
     assert any(BROKER_HAS_TASK_WARNING.text in record.get("warnings", ()) for record in records) == is_queued
-    assert len(new.deaths.read(TASK)) == is_queued
+    assert len(new.crashes.read(TASK)) == is_queued
 
 
 def test_journal_of_a_live_worker_stays_locked_when_its_own_process_collects(old, new):
@@ -251,7 +251,7 @@ def test_request_that_the_pool_drops_is_erased(old):
 
 
 def test_lost_pool_processes_are_reported_once_they_repeat(old, monkeypatch):
-    monkeypatch.setattr("deadletters.client.storage.deaths.MAX_DEATHS", 4)
+    monkeypatch.setattr("deadletters.client.storage.crashes.MAX_CRASHES", 4)
     counts = []
     for _ in range(5):
         old.count_lost_process(old.start(), None)
@@ -261,13 +261,13 @@ def test_lost_pool_processes_are_reported_once_they_repeat(old, monkeypatch):
 
 
 def test_counts_expire(old):
-    old.deaths.add(TASK, create_record_id())
-    os.utime(*old.deaths.directory.iterdir(), (0, 0))
-    old.deaths.add(recent := ("log_in", "2", None), create_record_id())
+    old.crashes.add(TASK, create_record_id())
+    os.utime(*old.crashes.directory.iterdir(), (0, 0))
+    old.crashes.add(recent := ("log_in", "2", None), create_record_id())
 
-    old.deaths.prune()
+    old.crashes.prune()
 
-    assert (len(old.deaths.read(TASK)), len(old.deaths.read(recent))) == (0, 1)
+    assert (len(old.crashes.read(TASK)), len(old.crashes.read(recent))) == (0, 1)
 
 
 @pytest.mark.parametrize("cap", [0, 101, True, "3"])

@@ -13,7 +13,7 @@ from deadletters.common.digests import compute_message_digest
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, REDELIVERED_WARNING
 from deadletters.connectors.base import Batch, SourceKind
-from deadletters.connectors.importing.deaths import update_deliveries
+from deadletters.connectors.importing.crashes import update_deliveries
 from deadletters.connectors.importing.jsonlines import parse_line
 from deadletters.connectors.importing.records import parse_record
 from deadletters.connectors.importing.storage import store_messages
@@ -45,8 +45,8 @@ def error(minute, *codes, **fields):
     return failure(**task | warnings | fields, failed_at=at(minute))
 
 
-def death(minute, *codes):
-    return error(minute, *codes, source_reason="worker_died", record_id="death")
+def crash(minute, *codes):
+    return error(minute, *codes, source_reason="worker_died", record_id="crash")
 
 
 def success(minute, queue="default", body=BODY, **fields):
@@ -81,19 +81,19 @@ def worker():
     return worker
 
 
-QUEUED, DIED = error(1, "in_flight"), death(1, "in_flight")
-LOGGED = {"record_id": "end", "kind": "ended", "running_id": "death", "state": "SUCCESS", "has_logged_problem": True}
+QUEUED, DIED = error(1, "in_flight"), crash(1, "in_flight")
+LOGGED = {"record_id": "end", "kind": "ended", "running_id": "crash", "state": "SUCCESS", "has_logged_problem": True}
 WRAPPED_LIMIT = "ValueError: late\nCaused by: billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()"
 STORIES = {
     "known success": ([QUEUED, error(2, "in_flight"), success(3)], RECOVERED, set()),
     "later success of another call": ([QUEUED, success(2), success(3, body="[]")], RECOVERED, set()),
     "later failure": ([QUEUED, success(2), error(3)], OPEN, {"done_before"}),
     "other arguments": ([QUEUED, success(2, body="[]")], OPEN, {"done_before", "in_flight"}),
-    "other queue": ([death(1), success(2, queue="other")], OPEN, {"done_before", "may_have_run"}),
+    "other queue": ([crash(1), success(2, queue="other")], OPEN, {"done_before", "may_have_run"}),
     "no digest": ([error(1), success(2, digest=None)], OPEN, {"done_before"}),
     "redelivery logs an error": ([DIED, success(2, has_logged_problem=True)], OPEN, {"done_before", "may_have_run"}),
     "frozen task logs an error": ([DIED, LOGGED], OPEN, {"done_before", "may_have_run"}),
-    "redelivery fails after a death": ([DIED, error(2)], OPEN, {"may_have_run"}),
+    "redelivery fails after a crash": ([DIED, error(2)], OPEN, {"may_have_run"}),
     "first copy may have charged": ([QUEUED, error(2, "may_have_run")], OPEN, {"may_have_run"}),
     "final failure": ([QUEUED, error(2)], OPEN, set()),
     "no code": ([error(1, warnings=["It is still queued."]), error(2)], OPEN, {"other"}),
@@ -250,10 +250,10 @@ def test_success_closes_only_its_own_call_in_its_own_source(worker):
     assert bytes(own(DeadLetter).get(recovery_status=RECOVERED).envelope_raw).decode() == BODY
 
 
-def test_silent_death_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain(worker, operator):
+def test_silent_crash_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain(worker, operator):
     witness = RemoteWorker("shipping")
     witness.beat()
-    send(worker, death(1) | {"kind": "running", "worker_id": worker.id})
+    send(worker, crash(1) | {"kind": "running", "worker_id": worker.id})
     check_workers(4, witness.id)
 
     run = own(RecoveryRun).get(pk=run_services.prepare(user=operator, scope=Letters(ids=[own(DeadLetter).get().pk])))
@@ -262,7 +262,7 @@ def test_silent_death_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain
     later = [own(DeadLetter).get().pk, timezone.now() + OUTCOME_TIMEOUT]
     rows = fetch_all("SELECT code, warning_class FROM deadletters_get_warnings(%s, %s)", later)
     assert rows == [("may_be_running", "repeat")]
-    send(worker, death(1))
+    send(worker, crash(1))
     assert get_state() == (OPEN, {"may_have_run"})
 
 
@@ -276,7 +276,7 @@ def test_truncation_keeps_every_code(worker):
 
 @pytest.mark.parametrize("state", ["REVOKED", "IGNORED", "RETRY"])
 def test_ending_does_not_close_a_letter_again_that_an_operator_has_reopened(worker, operator, state):
-    send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": state})
+    send(worker, crash(1), {"record_id": "end", "kind": "ended", "running_id": "crash", "state": state})
     services.change_letter(dead_letter_id=own(DeadLetter).get().pk, user=operator, action="reopen")
     recover(operator)
 
@@ -287,7 +287,7 @@ def test_ending_does_not_close_a_letter_again_that_an_operator_has_reopened(work
 
 @pytest.mark.parametrize(("kind", "status"), [("retry", RECOVERING), ("refusal", HELD)])
 def test_report_about_a_reopened_letter_does_not_apply_its_old_ending(worker, operator, kind, status):
-    send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": "REVOKED"})
+    send(worker, crash(1), {"record_id": "end", "kind": "ended", "running_id": "crash", "state": "REVOKED"})
     services.change_letter(dead_letter_id=own(DeadLetter).get().pk, user=operator, action="reopen")
     recover(operator)
     (recovery,) = worker.claim()

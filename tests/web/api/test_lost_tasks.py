@@ -35,7 +35,7 @@ def ago(minutes):
     return (timezone.now() - timedelta(minutes=minutes)).isoformat()
 
 
-def death(record_id="first", minutes=30, **fields):
+def crash(record_id="first", minutes=30, **fields):
     defaults = {"source_reason": "worker_died", "worker": "celery@a", **with_warnings(BROKER_HAS_TASK_WARNING)}
     return failure(**TASK | defaults | fields, record_id=record_id, failed_at=ago(minutes), error="The worker died.")
 
@@ -53,7 +53,7 @@ def success(minutes=5):
 
 
 def start(worker, *args, **fields):
-    return worker.send(death(*args, **fields) | {"kind": "running", "worker_id": worker.id})
+    return worker.send(crash(*args, **fields) | {"kind": "running", "worker_id": worker.id})
 
 
 def list_open():
@@ -81,14 +81,14 @@ def web_server(monkeypatch):
 
 DIED = [WORKER_DIED_WARNING.text, BROKER_HAS_TASK_WARNING.text]
 STORIES = {
-    "redelivered": ([death(), death("second", 20), success()], []),
-    "failed_after_all": ([death(), error(), ended("FAILURE")], [("task_raised", [])]),
-    **{state: ([death(), ended(state)], []) for state in ("SUCCESS", "RETRY", "REVOKED", "IGNORED")},
-    "another_delivery_died": ([death(), death("second", 20), ended("RETRY")], [("worker_died", DIED)]),
-    "reused_id": ([death(), success(40)], [("worker_died", [SUCCESS_WARNING.text, *DIED])]),
-    "late_older_success": ([death(), success(40), success()], []),
-    "untimed": ([death(), success() | {"succeeded_at": None}], [("worker_died", [SUCCESS_WARNING.text, *DIED])]),
-    "cap": ([death(), death("second", 20), error("crash_loop")], [("crash_loop", [WORKER_DIED_WARNING.text])]),
+    "redelivered": ([crash(), crash("second", 20), success()], []),
+    "failed_after_all": ([crash(), error(), ended("FAILURE")], [("task_raised", [])]),
+    **{state: ([crash(), ended(state)], []) for state in ("SUCCESS", "RETRY", "REVOKED", "IGNORED")},
+    "another_delivery_died": ([crash(), crash("second", 20), ended("RETRY")], [("worker_died", DIED)]),
+    "reused_id": ([crash(), success(40)], [("worker_died", [SUCCESS_WARNING.text, *DIED])]),
+    "late_older_success": ([crash(), success(40), success()], []),
+    "untimed": ([crash(), success() | {"succeeded_at": None}], [("worker_died", [SUCCESS_WARNING.text, *DIED])]),
+    "cap": ([crash(), crash("second", 20), error("crash_loop")], [("crash_loop", [WORKER_DIED_WARNING.text])]),
 }
 
 
@@ -113,9 +113,9 @@ def test_order_of_records_does_not_matter(worker, records, expected, way):
             transaction.set_rollback(True)
 
 
-@pytest.mark.parametrize("is_death_first", [True, False])
-def test_success_does_not_close_a_real_failure(worker, is_death_first):
-    worker.send(*[death(), error()][:: 1 if is_death_first else -1])
+@pytest.mark.parametrize("is_crash_first", [True, False])
+def test_success_does_not_close_a_real_failure(worker, is_crash_first):
+    worker.send(*[crash(), error()][:: 1 if is_crash_first else -1])
     worker.send(success())
 
     ((reason, warnings),) = list_open()
@@ -124,49 +124,49 @@ def test_success_does_not_close_a_real_failure(worker, is_death_first):
     assert BROKER_HAS_TASK_WARNING.text not in warnings
 
 
-def list_death_codes():
+def list_crash_codes():
     codes = [warning.code for warning in DeadLetter.objects.get().get_warning_details()]
     return [code for code in codes if code in (WarningCode.MAY_HAVE_RUN, WarningCode.MAY_BE_RUNNING)]
 
 
 @pytest.mark.parametrize(("explained", "other"), [("first", "second"), ("second", "first")])
-def test_warning_stays_until_every_death_is_explained(worker, explained, other):
-    worker.send(death(), death("second", 20), error())
+def test_warning_stays_until_every_crash_is_explained(worker, explained, other):
+    worker.send(crash(), crash("second", 20), error())
 
     worker.send(ended("FAILURE", explained))
-    assert list_death_codes() == [WarningCode.MAY_HAVE_RUN]
+    assert list_crash_codes() == [WarningCode.MAY_HAVE_RUN]
 
     worker.send(ended("FAILURE", other))
-    assert list_death_codes() == []
+    assert list_crash_codes() == []
 
 
-def test_task_may_be_running_if_any_of_its_deaths_is_only_a_silence(worker):
-    worker.send(death())
+def test_task_may_be_running_if_any_of_its_crashes_is_only_a_silence(worker):
+    worker.send(crash())
     start(worker, "second", 20)
 
     check_workers()
 
-    assert list_death_codes() == [WarningCode.MAY_BE_RUNNING]
+    assert list_crash_codes() == [WarningCode.MAY_BE_RUNNING]
 
 
-def test_letter_shows_its_worker_and_counts_each_death_once(worker, admin_client):
+def test_letter_shows_its_worker_and_counts_each_crash_once(worker, admin_client):
     start(worker)
     check_workers()
-    worker.send(death(), death("second", 20, worker="celery@b"))
+    worker.send(crash(), crash("second", 20, worker="celery@b"))
 
     letter = DeadLetter.objects.get()
     page = admin_client.get(letter.get_absolute_url()).text
     assert letter.occurrence_count == 2
-    assert letter.count_deaths() == 2
+    assert letter.count_crashes() == 2
     assert "celery@b" in page
-    assert "data-deaths" in page
+    assert "data-crashes" in page
     assert "last recovery" not in page
     assert letter.first_dead_lettered_at.isoformat() > ago(15)  # Alerts look only at recent letters.
 
 
 @pytest.mark.parametrize("reason", ["worker_died", "crash_loop"])
 def test_letter_is_never_automatic_even_if_the_worker_sends_no_warning(worker, reason):
-    worker.send(death(source_reason=reason, **with_warnings()))
+    worker.send(crash(source_reason=reason, **with_warnings()))
 
     sql = "SELECT restriction FROM deadletters_get_restriction(%s, now())"
     assert fetch_value(sql, [DeadLetter.objects.get().pk]) == "has_warnings"
@@ -174,7 +174,7 @@ def test_letter_is_never_automatic_even_if_the_worker_sends_no_warning(worker, r
 
 @pytest.mark.parametrize("status", [OPEN, RecoveryStatus.HELD, RecoveryStatus.PERMANENTLY_FAILED])
 def test_success_closes_the_letter_with_one_audit_entry(worker, status):
-    worker.send(death())
+    worker.send(crash())
     DeadLetter.objects.update(recovery_status=status)
 
     worker.send(ended("SUCCESS"))
@@ -186,7 +186,7 @@ def test_success_closes_the_letter_with_one_audit_entry(worker, status):
 
 
 def test_success_cancels_a_recovery_that_has_not_left(worker, admin_user):
-    worker.send(death())
+    worker.send(crash())
     recover(admin_user)
 
     worker.send(success())
@@ -195,7 +195,7 @@ def test_success_cancels_a_recovery_that_has_not_left(worker, admin_user):
 
 
 def test_recovery_that_has_left_decides_for_itself(worker, admin_user):
-    worker.send(death())
+    worker.send(crash())
     recover(admin_user)
     (recovery,) = worker.claim()
 
@@ -204,18 +204,18 @@ def test_recovery_that_has_left_decides_for_itself(worker, admin_user):
     letter = DeadLetter.objects.get()
     assert (letter.recovery_status, letter.get_warnings()[0]) == (RecoveryStatus.RECOVERING, SUCCESS_WARNING.text)
     worker.send(receipt(recovery["token"]))
-    worker.send(death(), death("late", 20))
+    worker.send(crash(), crash("late", 20))
     assert DeadLetter.objects.get().recovery_status == RECOVERED
 
 
-@pytest.mark.parametrize("is_death_first", [True, False])
-def test_receipt_closes_a_recovery_that_was_taken_for_lost(worker, admin_user, is_death_first):
+@pytest.mark.parametrize("is_crash_first", [True, False])
+def test_receipt_closes_a_recovery_that_was_taken_for_lost(worker, admin_user, is_crash_first):
     worker.send(error())
     recover(admin_user)
     (recovery,) = worker.claim()
     worker.send(acknowledgement(recovery))
     start(worker, minutes=0, token=recovery["token"])
-    if is_death_first:
+    if is_crash_first:
         check_workers()
         assert list_open() == [("worker_died", DIED)]
 
@@ -236,7 +236,7 @@ def test_task_that_ran_during_an_erasure_does_not_bring_its_subject_back(worker,
     assert not TaskDelivery.objects.running().exists()
 
 
-def test_only_consecutive_missed_checks_are_a_death(worker, web_server):
+def test_only_consecutive_missed_checks_are_a_crash(worker, web_server):
     start(worker)
     check_workers(5, worker.id)
     check_workers(3)
@@ -255,7 +255,7 @@ def test_only_consecutive_missed_checks_are_a_death(worker, web_server):
 
 
 @pytest.mark.parametrize("evidence", ["another_worker", "a_day"])
-def test_death_is_found_without_a_route_to_the_web_server(worker, web_server, evidence):
+def test_crash_is_found_without_a_route_to_the_web_server(worker, web_server, evidence):
     web_server["is_up"] = False
     start(worker)
     SourceWorker.objects.all().delete()
@@ -302,7 +302,7 @@ def test_worker_of_our_own_queues_sends_heartbeats_if_it_reports_a_task(monkeypa
     dashboard = LocalDashboard(CeleryConnector("celery", spool_dir=tmp_path), app)
     status = {"worker_id": str(uuid4()), "dropped": 0}
 
-    dashboard.send_running([death(type=name, worker_id=status["worker_id"])])
+    dashboard.send_running([crash(type=name, worker_id=status["worker_id"])])
     dashboard.send_heartbeat(status)
 
     assert (TaskDelivery.objects.count(), SourceWorker.objects.count()) == (count, count)
@@ -311,7 +311,7 @@ def test_worker_of_our_own_queues_sends_heartbeats_if_it_reports_a_task(monkeypa
 def test_bad_records_and_rows_do_not_block_the_rest(worker):
     start(worker, "damaged")
     TaskDelivery.objects.update(record=b"{")
-    assert start(worker, attempts="many") + worker.send(death(kind="running"), ended("DONE")) == ["refused"] * 3
+    assert start(worker, attempts="many") + worker.send(crash(kind="running"), ended("DONE")) == ["refused"] * 3
     assert start(worker, "\0\ud800", id="\0\ud800", body=None, payload=[1.10]) == ["stored"]
 
     check_workers()
@@ -330,7 +330,7 @@ def test_running_records_are_limited_for_each_source(worker, monkeypatch, limit,
 
 def test_deliveries_expire_and_go_with_their_source(worker, admin_user):
     start(worker, "running")
-    worker.send(death(), ended("SUCCESS", "ended"))
+    worker.send(crash(), ended("SUCCESS", "ended"))
 
     for hours, count in [(0, 3), (2, 2), (15 * 24, 1)]:
         TaskDelivery.objects.update(reported_at=Now() - timedelta(hours=hours))
@@ -342,8 +342,8 @@ def test_deliveries_expire_and_go_with_their_source(worker, admin_user):
 
 @pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(("first", "second"), list(permutations([death(), ended("SUCCESS")])))
-def test_concurrent_death_and_ending_leave_no_open_letter(worker, first, second):
+@pytest.mark.parametrize(("first", "second"), list(permutations([crash(), ended("SUCCESS")])))
+def test_concurrent_crash_and_ending_leave_no_open_letter(worker, first, second):
     def send_second():
         try:
             return worker.send(second)

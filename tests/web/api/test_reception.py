@@ -229,7 +229,7 @@ def test_liveness_needs_no_subquery_for_each_worker():
 
 
 @pytest.mark.parametrize(("interval", "seconds"), [(20, 120), (60, 240)])
-def test_death_of_the_only_worker_is_found_promptly_despite_one_refusal(dashboard, worker, interval, seconds):
+def test_crash_of_the_only_worker_is_found_promptly_despite_one_refusal(dashboard, worker, interval, seconds):
     refuse()
     for _ in range(seconds // interval):
         dashboard.run(interval, interval=interval)

@@ -266,7 +266,7 @@ def test_claim_is_not_taken_from_its_holder_between_slow_heartbeats(monkeypatch)
         assert bool(letter.get_warnings()) == is_ended
 
 
-def test_death_is_found_later_by_the_delay_of_the_heartbeat(monkeypatch):
+def test_crash_is_found_later_by_the_delay_of_the_heartbeat(monkeypatch):
     poller, spare, unpaced = start_large_fleet(monkeypatch)
     spare.beat(follows_pace=True)
     for worker in (spare, unpaced):

@@ -192,11 +192,11 @@ def test_each_task_and_source_has_its_own_masked_rate(page):
 
 @pytest.mark.parametrize(("has_counts", "rates"), [(True, ["25"]), (False, [])])
 def test_run_that_dies_with_its_worker_fails_once(page, django_capture_on_commit_callbacks, has_counts, rates):
-    worker, death = RemoteWorker(), failure(type="mail", source_reason="worker_died")
+    worker, crash = RemoteWorker(), failure(type="mail", source_reason="worker_died")
     if has_counts:
         report(worker, 10, succeeded=3)
     for _ in range(2):
         with django_capture_on_commit_callbacks(execute=True):
-            worker.send(death)
+            worker.send(crash)
 
     assert read(page, "rate") == rates

@@ -9,7 +9,7 @@ from pathlib import Path
 from deadletters.client.storage.directories import hash_values
 from deadletters.client.storage.spool import RECORD_ID, open_own, read_own_file
 
-MAX_DEATHS = 100
+MAX_CRASHES = 100
 MAX_TASKS = 10_000
 MAX_AGE_SECONDS = 7 * 86_400
 """A count is left behind if its task reaches the cap, or finishes on another host."""
@@ -19,7 +19,7 @@ TaskKey = tuple[str, str, str | None]
 """A task's name, ID and recovery token. Each recovery therefore starts at zero."""
 
 
-class Deaths:
+class Crashes:
     """A file for each task, with the record IDs of its deliveries that died. Workers can share the directory."""
 
     def __init__(self, journal_directory: Path) -> None:
@@ -32,8 +32,8 @@ class Deaths:
         return []
 
     def add(self, task: TaskKey, record_id: str) -> bool:
-        """Count a death, once however often it is added. Return False if the count is full. Raises OSError."""
-        if len(self.read(task)) >= MAX_DEATHS:
+        """Count a crash, once however often it is added. Return False if the count is full. Raises OSError."""
+        if len(self.read(task)) >= MAX_CRASHES:
             return False
         self.directory.mkdir(mode=0o700, exist_ok=True)
         with open(self._get_path(task), "a", opener=open_own) as file:
