@@ -75,7 +75,7 @@ def show_review(page: Page) -> Locator:
 def show_policies(page: Page) -> Locator:
     for name, error_class, mode in [
         ("Retry timeouts", "TimeoutError", "Recover failures"),
-        ("Never retry a declined card", CARD_DECLINED, "Leave to a person"),
+        ("Never retry a declined card", CARD_DECLINED, "Manual"),
     ]:
         page.goto("/policies/add")
         page.get_by_label("Task", exact=True).fill("shop.ChargeCard")

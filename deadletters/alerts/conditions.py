@@ -161,7 +161,7 @@ def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterato
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    """A run that has paused itself counts too, because it sends nothing more without a person."""
+    """A run that has paused itself counts too, because it sends nothing more without an operator."""
     has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
     alert_letters = DeadLetter.objects.filter(_IS_NOTIFICATION, pk=OuterRef("dead_letter_id"))
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))

@@ -39,7 +39,7 @@ class Finding:
 
     Attributes:
         action: What the reader must do, or one of WITHOUT_OPERATOR. It is not shown if there are `waits`.
-        waits: The tasks whose letters need a person, each with the sentence that says why. Both are masked.
+        waits: The tasks whose letters need attention, each with the sentence that says why. Both are masked.
         sample: An error message.
         lanes: The masked message types, destinations or perspectives, which a summary lists.
         topic: A summary counts the findings with this noun phrase.

@@ -29,7 +29,7 @@ class PauseList(Endpoint):
 class RecoveryPause(Endpoint):
     @Operation(id="pause_recovery", permissions=[RECOVER], body=bodies.RecoveryScope, response=RECOVERY_PAUSE_CHANGE)
     def post(self, request: Request, data: JSON) -> JSON:
-        """Pause all recovery, and take back the queued recoveries. Every page shows the comment."""
+        """Pause all recovery, and cancel the queued recoveries. Every page shows the comment."""
         return RECOVERY_PAUSE_CHANGE.serialize(pausing.pause(user=request.user, **data))
 
 

@@ -274,7 +274,7 @@ class RunStart(Endpoint):
 class RunPause(Endpoint):
     @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
-        """Pause a run. Queued recoveries are taken back until it is resumed. Those that have left still complete."""
+        """Pause a run. Queued recoveries are cancelled until it is resumed. Those that have left still complete."""
         run_services.pause(user=request.user, run_id=run_id, **data)
         return _serialize_run(run_id)
 

@@ -191,7 +191,7 @@ _FIELD_LABELS = {
     "sources": gettext_lazy("sources"),
     "messages": gettext_lazy("messages"),
     "too_late": gettext_lazy("too late"),
-    "need_person": gettext_lazy("left to a person"),
+    "need_person": gettext_lazy("to be recovered manually"),
     "above": gettext_lazy("above"),
     "below": gettext_lazy("below"),
     "suffix": gettext_lazy("end of the token"),

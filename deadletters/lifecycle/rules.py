@@ -29,7 +29,7 @@ MAX_DELAY = timedelta(hours=2)
 CANARY_INTERVAL = timedelta(minutes=1)
 """The time between two automatic sends in a group that keeps failing."""
 MAX_WAIT = timedelta(days=1)
-"""How long automation waits for an error to clear before a letter needs a person."""
+"""How long automation waits for an error to clear before a letter needs attention."""
 RUNS_ONCE = "runs_once"
 """The `source_reason` of a letter whose handler may run only once. No default policy matches it.
 
@@ -72,21 +72,21 @@ class Transition(NamedTuple):
 
 TRANSITIONS = (
     Transition(Event.FAIL, tuple(RecoveryStatus), OPEN, "The message has failed."),
-    Transition(Event.SEND, (OPEN, HELD), RECOVERING, "A person, a policy or a build retry starts a recovery."),
+    Transition(Event.SEND, (OPEN, HELD), RECOVERING, "An operator, a policy or a build retry starts a recovery."),
     Transition(Event.HOLD, (OPEN, HELD), HELD, "The letter gets a hold."),
-    Transition(Event.RELEASE, (OPEN, HELD), OPEN, "A hold ends, or a person asks for a retry."),
-    Transition(Event.GIVE_UP, (OPEN, HELD, GIVEN_UP), GIVEN_UP, "A person gives up, or a run closes a duplicate."),
+    Transition(Event.RELEASE, (OPEN, HELD), OPEN, "A hold ends, or an operator asks for a retry."),
+    Transition(Event.GIVE_UP, (OPEN, HELD, GIVEN_UP), GIVEN_UP, "An operator gives up, or a run closes a duplicate."),
     Transition(
         Event.CANCEL,
         (RECOVERING,),
         RECOVERING,
-        "A person stops the recovery or its automation, or another delivery succeeds.",
+        "An operator stops the recovery or its automation, or another delivery succeeds.",
     ),
     Transition(
         Event.WITHDRAW,
         (RECOVERING,),
         OPEN,
-        "The message has not left its queue, and is taken back: it is cancelled, blocked, unclaimed or undeliverable.",
+        "The message is removed from its queue, because it is cancelled, blocked, unclaimed or undeliverable.",
     ),
     Transition(Event.RETRY, (HELD,), RECOVERING, "A recovery that had timed out reports that it is still retrying."),
     Transition(Event.REFUSE, (*UNRESOLVED, REDELIVERED), HELD, "A worker, broker or connector refuses the recovery."),
@@ -105,8 +105,8 @@ TRANSITIONS = (
         RECOVERED,
         "A receipt arrives, or the handler or another delivery of the same call returns without an error.",
     ),
-    Transition(Event.REOPEN, (GIVEN_UP, REDELIVERED), OPEN, "A person reopens the letter."),
-    Transition(Event.REOPEN, (RECOVERED,), HELD, "A person reopens the letter, and gives a reason."),
+    Transition(Event.REOPEN, (GIVEN_UP, REDELIVERED), OPEN, "An operator reopens the letter."),
+    Transition(Event.REOPEN, (RECOVERED,), HELD, "An operator reopens the letter, and gives a reason."),
 )
 
 
@@ -152,8 +152,8 @@ ITEM_TRANSITIONS = (
 class WarningClass(StrEnum):
     """The effect of a warning, strictest first. The strictest class among a letter's warnings decides."""
 
-    WAIT = "wait"  # Blocks automation and runs. A person can still recover the single letter.
-    MANUAL = "person"  # Blocks automation, and a person must acknowledge it.
+    WAIT = "wait"  # Blocks automation and runs. An operator can still recover the single letter.
+    MANUAL = "person"  # Blocks automation, and an operator must acknowledge it.
     REPEAT = "repeat"  # The same, unless the policy also recovers tasks that may have done their work.
     NOTICE = "notice"  # Blocks nothing.
 
@@ -211,7 +211,7 @@ HOLD_DECISIONS = {
     HoldReason.NEEDS_BUILD: Decision.REFUSED,
     HoldReason.EXHAUSTED: Decision.EXHAUSTED,
 }
-"""What each of the system's holds asks of a person."""
+"""What each of the system's holds asks of an operator."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
 """The codes of the workers' refusals that a deploy can end, unless an argument would move. Others are `refused`."""

@@ -50,7 +50,7 @@ class RecoverResult(StrEnum):
     NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
     HAS_WARNINGS = "has_warnings"  # The user has not acknowledged them.
     SAME_CALL_RUNNING = "same_call_running"  # A run is sending an identical call.
-    RECOVERY_PAUSED = "recovery_paused"  # A person has paused all recovery of the letter's source.
+    RECOVERY_PAUSED = "recovery_paused"  # An operator has paused all recovery of the letter's source.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 

@@ -10,9 +10,9 @@ from django.utils.translation import gettext_lazy as _
 class DecisionKind(models.TextChoices):
     """Who ends a wait."""
 
-    AUTOMATIC = "automatic", _("Being recovered")  # Also in a recovery that a person has started.
-    NEEDS_ATTENTION = "needs_person", _("Needs a person")
-    SUSPENDED = "set_aside", _("Set aside")  # By a person's own hold, mute or pause of a run.
+    AUTOMATIC = "automatic", _("Being recovered")  # Also in a recovery that an operator has started.
+    NEEDS_ATTENTION = "needs_person", _("Needs attention")
+    SUSPENDED = "set_aside", _("Held, muted or paused")  # By an operator's own hold, mute or pause of a run.
     CLOSED = "closed", _("Closed")
 
 
@@ -22,8 +22,8 @@ _AUTOMATIC, _ATTENTION, _SUSPENDED, _CLOSED = DecisionKind
 class Decision(StrEnum):
     """Why a letter waits.
 
-    `kind` is the usual kind. `deadletters_decide` returns the actual one. For example, a letter that would need a
-    person is set aside while its group is muted.
+    `kind` is the usual kind. `deadletters_decide` returns the actual one. For example, a letter that would need
+    attention is set aside while its group is muted.
 
     `general_sentence` is about no particular letter. For letters, use `triage.letters.queries.sentences`, which also
     names the policy or the build, and quotes the warning or the refusal.
@@ -38,7 +38,7 @@ class Decision(StrEnum):
         member.kind, member.general_sentence = kind, general_sentence
         return member
 
-    # Open, and recovered without a person.
+    # Open, and recovered without an operator.
     SCHEDULED = "scheduled", _AUTOMATIC, _("A policy will recover this failure.")
     STREAM_BLOCKED = (
         "stream_blocked",
@@ -56,9 +56,9 @@ class Decision(StrEnum):
     RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("Nothing is sent until an operator resumes recovery.")
 
     # Open, and set aside.
-    RUN_PAUSED = "run_paused", _SUSPENDED, _("The run is paused until a person resumes or stops it.")
+    RUN_PAUSED = "run_paused", _SUSPENDED, _("The run is paused until an operator resumes or stops it.")
 
-    # Open, and left to a person.
+    # Open, and left to an operator.
     MANUAL = ("manual", _ATTENTION, _("No policy recovers this failure, so fix the cause and recover, or give up."))
     AWAITS_HANDLER = (
         "awaits_handler",
@@ -91,7 +91,7 @@ class Decision(StrEnum):
     HELD = (
         "held",
         _SUSPENDED,
-        _("A person has held the letter or its group, so nothing is recovered automatically until it is released."),
+        _("An operator has held the letter or its group, so nothing is recovered automatically until it is released."),
     )
     INSPECT = (
         "inspect",
@@ -111,4 +111,4 @@ class Decision(StrEnum):
     RETRYING = "retrying", _AUTOMATIC, _("The task failed during its recovery, and is using its own retries.")
 
     # Closed.
-    GIVEN_UP = "given_up", _CLOSED, _("Nothing more is sent unless a person reopens the letter.")
+    GIVEN_UP = "given_up", _CLOSED, _("Nothing more is sent unless an operator reopens the letter.")

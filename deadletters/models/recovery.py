@@ -25,7 +25,7 @@ POLICY_CAUSES = (*map(str, Cause), EXPIRED_CAUSE)
 class PolicyMode(models.TextChoices):
     """What a policy does with the letters that it matches."""
 
-    MANUAL = "manual", gettext_lazy("Leave to a person")
+    MANUAL = "manual", gettext_lazy("Manual")
     RECOVER = "recover", gettext_lazy("Recover failures")
     REPEAT = "repeat", gettext_lazy("Also recover tasks that may have done their work")
 
@@ -357,12 +357,12 @@ class RecoveryRun(models.Model):
 
     @property
     def is_automatic(self) -> bool:
-        """True if no person has asked for the run, so that it follows the recovery schedule."""
+        """True if no operator has asked for the run, so that it follows the recovery schedule."""
         return self.has_gate or self.is_build_retry
 
     @property
     def offers_policy(self) -> bool:
-        """True if a person's run has stopped at its canaries, so that only a policy would keep trying."""
+        """True if an operator's run has stopped at its canaries, so that only a policy would keep trying."""
         return self.kind == RunKind.MANUAL and self.stop_reason == StopReason.CANARY_FAILED
 
     @cached_property

@@ -28,7 +28,7 @@ Terms:
 - The *window* is the number of items that a run may have in flight. It grows with each success.
 - The *stop rule* is the plan's limit on failures (`stop_failures` and `stop_share`). It stops a run, or closes a gate.
 - A *call* is a task with its arguments. Letters that would make identical calls have the same `call_id`.
-- To *withdraw* or *take back* a recovery is to remove its message from the queue before it is handled.
+- To *withdraw* a recovery is to remove its message from the queue before it is handled.
 - A letter *may not return* if another failure might not come back as a letter (`WarningCode.MAY_NOT_RETURN`). Silence
   after sending it is therefore no evidence of success.
 """

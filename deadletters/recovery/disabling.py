@@ -1,4 +1,4 @@
-"""Take back the queued recoveries of automation when the recovery schedule is disabled."""
+"""Cancel the queued recoveries of automation when the recovery schedule is disabled."""
 
 from typing import Any
 

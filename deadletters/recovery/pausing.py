@@ -1,7 +1,7 @@
 """Pause and resume all recovery. `lifecycle/pauses.py` describes the rows.
 
 A pause withdraws the recoveries that are still queued. Their letters then wait in a run or for their policy, so
-resuming only has to end the pause. `Withdrawals.need_person` counts the exceptions.
+resuming only has to end the pause. `Withdrawals.need_attention` counts the exceptions.
 """
 
 from collections import defaultdict
@@ -38,7 +38,7 @@ from queues.models import SourcePause
 from queues.models.controls import RECOVERY
 from queues.store.controls import database_now
 
-RUN_REASON = "Taken back when recovery was paused"
+RUN_REASON = "Cancelled when recovery was paused"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,20 +47,20 @@ class Withdrawals:
 
     Attributes:
         withdrawn: The number of recoveries that were removed from their queues.
-        need_person: How many of the withdrawn recoveries an operator must start again after the pause.
+        need_attention: How many of the withdrawn recoveries an operator must start again after the pause.
         too_late: The number of recoveries that were not withdrawn, and may still run.
     """
 
     withdrawn: int = 0
-    need_person: int = 0
+    need_attention: int = 0
     too_late: int = 0
 
     def describe(self) -> str:
         """Return translated sentences with the counts that are not zero."""
         sentences = (
-            (self.withdrawn - self.need_person, _("Taken back, to be sent when recovery is resumed: %(count)s.")),
-            (self.need_person, _("Taken back, but a person must recover them again: %(count)s.")),
-            (self.too_late, _("Too late to take back, and may still run: %(count)s.")),
+            (self.withdrawn - self.need_attention, _("Cancelled, to be sent when recovery is resumed: %(count)s.")),
+            (self.need_attention, _("Cancelled, and must be recovered again manually: %(count)s.")),
+            (self.too_late, _("Too late to cancel, and may still run: %(count)s.")),
         )
         return " ".join(text % {"count": f"{count:,}"} for count, text in sentences if count)
 
@@ -99,7 +99,12 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
         )
     withdrawals = withdraw_queued(values)
     if added:
-        after = {"sources": _describe_for_audit(added), **vars(withdrawals)}
+        after = {
+            "sources": _describe_for_audit(added),
+            "withdrawn": withdrawals.withdrawn,
+            "need_person": withdrawals.need_attention,
+            "too_late": withdrawals.too_late,
+        }
         log.record(actor=actor, action="pause_recovery", after=after, reason=reason)
     text = _("Paused recovery for %(sources)s.") if added else _("Recovery was already paused for %(sources)s.")
     message = f"{text % {'sources': describe(values)}} {withdrawals.describe()}".strip()
@@ -180,8 +185,8 @@ def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
     if ALL_SOURCES not in sources:
         recovering = recovering.filter(source_table__in=sources)
     queued = recovering.filter(redelivered_at=None).order_by("-last_recovery_at")
-    withdrawn, need_person = _withdraw(list(queued.values_list("pk", flat=True)[:MAX_CANCELLED]))
-    return Withdrawals(withdrawn=withdrawn, need_person=need_person, too_late=recovering.count())
+    withdrawn, need_attention = _withdraw(list(queued.values_list("pk", flat=True)[:MAX_CANCELLED]))
+    return Withdrawals(withdrawn=withdrawn, need_attention=need_attention, too_late=recovering.count())
 
 
 def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:

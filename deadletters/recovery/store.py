@@ -276,7 +276,7 @@ def time_out_items(run_id: UUID, sent_by: datetime) -> int:
 
 
 def withdraw_blocked_items(run_id: UUID) -> None:
-    """Take back sent items that cannot run because an earlier letter failed again and blocks their stream."""
+    """Cancel sent items that cannot run because an earlier letter failed again and blocks their stream."""
     execute("SELECT deadletters_withdraw_blocked_items(%s, %s)", [SKIP_BATCH_SIZE, run_id])
 
 

@@ -1,4 +1,4 @@
-"""The overview's lists of groups: those that need a person, those that automation handles, and those recovered."""
+"""The overview's lists of groups: those that need attention, those that automation handles, and those recovered."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -66,7 +66,7 @@ SELECT *
 
 @dataclass(frozen=True, kw_only=True)
 class BacklogRow:
-    """The letters of a group that need a person, or those that automation handles.
+    """The letters of a group that need attention, or those that automation handles.
 
     Attributes:
         types: The message types of all the group's letters in the share's sources, most recently seen first.

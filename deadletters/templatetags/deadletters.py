@@ -59,7 +59,7 @@ _CAUSE_LABELS = {
     "no_handler": gettext_lazy("No running worker knows this task."),
     "unreadable": gettext_lazy("The payload could not be decoded."),
     "imported": gettext_lazy("The message failed in another service or system."),
-    "operator": gettext_lazy("A person moved the message out of its queue."),
+    "operator": gettext_lazy("An operator moved the message out of its queue."),
 }
 _SHORT_CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("No attempts left"),
@@ -69,7 +69,7 @@ _SHORT_CAUSE_LABELS = {
     "no_handler": gettext_lazy("Unknown task"),
     "unreadable": gettext_lazy("Unreadable payload"),
     "imported": gettext_lazy("Imported"),
-    "operator": gettext_lazy("Moved by a person"),
+    "operator": gettext_lazy("Moved by an operator"),
 }
 
 
@@ -190,7 +190,7 @@ def filter_query(filters: ListFilter, **changes: Any) -> str:
 
 @register.filter
 def run_starter(run: RecoveryRun) -> str:
-    """Return the person who started a run, or else its kind."""
+    """Return the operator who started a run, or else its kind."""
     return display_name(run.actor) if run.kind == RunKind.MANUAL else run.get_kind_display()
 
 

@@ -45,7 +45,7 @@ class State(StrEnum):
     MISSING = "missing"
     """The running code lacks the perspective."""
     POSSIBLE_RENAME = "possible_rename"
-    """It is new while another perspective is missing, so its catch-up waits for a person."""
+    """It is new while another perspective is missing, so its catch-up waits for an operator."""
     MISSING_TYPE = "missing_type"
     """The running code lacks one of its event types."""
     NEEDS_REBUILD = "needs_rebuild"

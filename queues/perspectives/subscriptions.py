@@ -1,6 +1,6 @@
 """Store the perspectives that the code declares, and retire the subscriptions that it no longer has.
 
-Old and new builds run side by side during a deploy. So a build only adds to what is stored, and a person retires.
+Old and new builds run side by side during a deploy. So a build only adds to what is stored, and an operator retires.
 """
 
 from collections.abc import Collection, Sequence
@@ -136,7 +136,7 @@ def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
     for other in matches:
         if other is chosen:
             continue
-        # Without names, no build runs it again. One that has run may have letters, so a person must retire it.
+        # Without names, no build runs it again. One that has run may have letters, so an operator must retire it.
         other.names = []
         catch_up.stop_running(other, Stage.RETIRED if other.is_new else Stage(other.stage))
     chosen.names = list(dict.fromkeys(names))

@@ -20,7 +20,7 @@ from tests.support.waiting import create_policy
 
 FACTOR = 10
 GROUPS = 5
-"""Each has a closed gate, and as many letters at that gate as in a delay and as are left to a person."""
+"""Each has a closed gate, and as many letters at that gate as in a delay and as are left to an operator."""
 DUE_LETTERS = 100
 SCANS_PER_REPEAT = 5
 TIMEOUT_SECONDS = 600

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from deadletters.lifecycle.policies.defaults import DEFAULT_POLICIES
-from deadletters.lifecycle.rules import TRANSITIONS, WARNING_RULES, WarningRule
+from deadletters.lifecycle.rules import TRANSITIONS, WARNING_RULES, WarningClass, WarningRule
 from deadletters.models import Decision, RecoveryPolicy, RecoveryStatus
 from deadletters.models.decisions import DecisionKind
 
@@ -20,18 +20,22 @@ def render_table(head: list[str], rows: Iterable[Iterable[object]]) -> str:
     return "".join(f"| {' | '.join(map(str, row))} |\n" for row in [head, ["---"] * len(head), *rows])
 
 
+def name_class(warning_class: WarningClass) -> str:
+    return warning_class.name.title()
+
+
 def describe_class(rule: WarningRule) -> str:
     if rule.after_timeout:
-        return f"{rule.warning_class.title()}, then {rule.after_timeout.title()}"
+        return f"{name_class(rule.warning_class)}, then {name_class(rule.after_timeout)}"
     if rule.with_receipts:
-        return f"{rule.warning_class.title()}, or {rule.with_receipts.title()} with receipts"
-    return rule.warning_class.title()
+        return f"{name_class(rule.warning_class)}, or {name_class(rule.with_receipts)} with receipts"
+    return name_class(rule.warning_class)
 
 
 def describe_policy(policy: RecoveryPolicy) -> list[object]:
     reason = policy.get_failure_reason_display() or "any other"
     if not policy.is_automatic:
-        return [reason, "Needs a person", "None"]
+        return [reason, "Needs attention", "None"]
     return [reason, policy.max_recoveries, f"{policy.first_delay_seconds // 60} min"]
 
 

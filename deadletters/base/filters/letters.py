@@ -134,7 +134,9 @@ class LetterFilter(TimeRangeFilter):
     after: Cursor | None = None
     status: str = term(CodeField(STATUSES, label=_("Status"), help_text=_("Recovery status")))
     again: str = term(ChoiceField(AGAIN, label=_("Failed again"), help_text=_("Failed again after a recovery")))
-    disposition: str = term(CodeField(DISPOSITIONS, label=_("Requested"), help_text=_("What a person has asked for")))
+    disposition: str = term(
+        CodeField(DISPOSITIONS, label=_("Requested"), help_text=_("What an operator has asked for"))
+    )
     hold: str = term(ChoiceField(HOLDS, label=_("Hold reason"), help_text=_("Why the system holds the letter")))
     owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))
     type: str = term(TextField(label=_("Task"), help_text=_("Name of the task"), max_length=MAX_NAME))

@@ -207,7 +207,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     refusal = ""
     """Why a recovered task must not run."""
     choice: dict[str, Any] | None = None
-    """The fields of that refusal that let a person choose a call."""
+    """The fields of that refusal that let an operator choose a call."""
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
         if skips_workflow(message):  # Here, because this process tells the workflow about a time limit or a crash.

@@ -1,7 +1,7 @@
 """Fit a stored call to the signature that its task has now. See `common.calls` for the stored names.
 
-The names are those of the worker where the task failed. Its sender may already have had the new signature, so only a
-person can tell whether an argument belongs to its stored name or to its position.
+The names are those of the worker where the task failed. Its sender may already have had the new signature, so only an
+operator can tell whether an argument belongs to its stored name or to its position.
 """
 
 from collections.abc import Collection, Mapping, Sequence

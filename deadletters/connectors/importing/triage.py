@@ -20,7 +20,7 @@ MAX_ACTOR_LENGTH = 200
 def store_triage(source: str, triage_by_letter: Mapping[UUID, Triage]) -> None:
     """Apply what has changed in the source since the last import, so that reading a failure again undoes nothing here.
 
-    A hold is never released, because a person may have confirmed it here. Locks: the letters, in id order.
+    A hold is never released, because an operator may have confirmed it here. Locks: the letters, in id order.
     """
     held_ids = []
     letters = DeadLetter.objects.filter(pk__in=triage_by_letter, source_table=source)

@@ -42,7 +42,7 @@ def enqueue_policy_update(*scopes: PolicyScope) -> Cancellation:
     """Create jobs for the open letters of changed policies. Call this in the transaction that has saved the change.
 
     Returns:
-        The recoveries that the change has taken back.
+        The recoveries that the change has cancelled.
     """
     lock_policies()
     PolicyUpdateJob.objects.bulk_create(PolicyUpdateJob(**scope._asdict()) for scope in scopes)
@@ -64,7 +64,7 @@ def enqueue_group_update(group_id: UUID) -> Cancellation:
 
 @transaction.atomic
 def cancel_unwanted_recoveries(*, is_schedule_enabled: bool = True) -> Cancellation:
-    """Take back the recoveries that automation has queued and would no longer send. Skips locked letters."""
+    """Cancel the recoveries that automation has queued and would no longer send. Skips locked letters."""
     cancellation = Cancellation()
     for _ in range(2):  # The second pass takes those that would now overtake a withdrawn letter of their stream.
         letter_ids = fetch_value("SELECT deadletters_find_unwanted(%s)", [is_schedule_enabled])

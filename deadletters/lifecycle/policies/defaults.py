@@ -1,6 +1,6 @@
 """The recovery policies of a new database. Administrators can edit them.
 
-They cover only the exhausted attempts of the built-in queues. A letter that no policy matches needs a person.
+They cover only the exhausted attempts of the built-in queues. A letter that no policy matches needs attention.
 """
 
 from collections.abc import Mapping, Sequence

@@ -119,7 +119,7 @@ def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int
 
 
 def select_held_recoveries(group_id: UUID) -> DeadLetterQuerySet:
-    """Return the letters whose recovery started before their group's hold. A person has chosen any later recovery."""
+    """Return the letters whose recovery started before their group's hold. Later ones are an operator's choice."""
     group = FailureGroup.objects.filter(pk=group_id, held_at__isnull=False).first()
     if group is None:
         return DeadLetter.objects.none()

@@ -86,7 +86,7 @@ class Simulation:
     """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked.
 
     `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
-    `automated` counts the letters that needed a person, and are then recovered. `automated_by_others` counts those of
+    `automated` counts the letters that needed attention, and are then recovered. `automated_by_others` counts those of
     them to which another policy applies. `samples` are some letters that the changed policy sends.
     """
 

@@ -64,7 +64,7 @@ def register(subparsers: Any) -> None:
     add_plan_options(parser)
 
     for name, service, description in (
-        ("pause", services.pause, "take back queued recoveries, and send nothing until the run is resumed"),
+        ("pause", services.pause, "cancel queued recoveries, and send nothing until the run is resumed"),
         ("resume", services.resume, "resume a paused run"),
         ("end-wait", services.end_wait, "let a run continue without what it is waiting for"),
         ("stop", services.stop, "end or discard a run, and withdraw its recoveries that are still queued"),

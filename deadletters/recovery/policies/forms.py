@@ -98,8 +98,8 @@ class PolicyForm(_ModelForm):
             "message_type": _("A name, or a pattern such as “mail.*”. Empty for all."),
             "error_class": _("With its module; no subclasses. Empty for all."),
             "error_code": _("Such as “HTTP 503”. Empty for all."),
-            "cause": _("Unless you choose them here, terminal errors, expired tasks and crashes need a person."),
-            "max_recoveries": _("The most times that a letter is sent. It is then held for a person."),
+            "cause": _("Unless you choose them here, terminal errors, expired tasks and crashes need attention."),
+            "max_recoveries": _("The most times that a letter is sent. It is then held for an operator."),
             "first_delay_seconds": _("Later delays double, up to two hours."),
             "retries_after_deploy": _(
                 "A deploy or a rollback sends a letter again, at most once for each build."
@@ -249,4 +249,4 @@ def _has_deploys(policy: RecoveryPolicy) -> bool:
 def _get_default_name(policy: RecoveryPolicy) -> str:
     """Return a name for a policy that has none. Stored text is not translated."""
     letters = policy.message_type or policy.error_class or policy.source or "all letters"
-    return (f"Recover {letters}" if policy.is_automatic else f"Leave {letters} to a person")[:100]
+    return (f"Recover {letters}" if policy.is_automatic else f"Handle {letters} manually")[:100]

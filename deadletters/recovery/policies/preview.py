@@ -112,7 +112,7 @@ class Preview:
         if self.policy.is_automatic:
             yield _("It sends %(letters)s.") % count(sum(decisions[each] for each in SENDING))
         else:
-            yield _("It leaves %(letters)s to a person.") % count(decisions.total())
+            yield _("It leaves %(letters)s for manual recovery.") % count(decisions.total())
         if self.policy.retries_after_deploy or self.before:  # The letters that leave a policy may reach another.
             yield from _describe_deploy_retries(PolicyChange(before=self.before, after=self.policy), self.policies)
         if decisions[Decision.EXHAUSTED]:

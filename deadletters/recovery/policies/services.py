@@ -1,4 +1,4 @@
-"""Add, change, move and delete policies. Each change takes back the recoveries that the list no longer allows.
+"""Add, change, move and delete policies. Each change cancels the recoveries that the list no longer allows.
 
 Each service takes the policies' lock before any other, and only then reads the list.
 """
@@ -193,6 +193,6 @@ def _check_passes(user: Any, section: Sequence[RecoveryPolicy]) -> None:
 
 
 def _apply(change: PolicyChange) -> tuple[dict[str, Any], Cancellation]:
-    """Apply a saved change to existing letters. Return its effects, for the audit entry, and what it has taken back."""
+    """Apply a saved change to existing letters. Return its effects, for the audit entry, and what it has cancelled."""
     cancellation = apply_change(change)
     return {"letters": simulate(change).as_json(), **cancellation.as_json()}, cancellation

@@ -16,7 +16,7 @@ from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_value
 
 _NOT_BY_POLICY = (Decision.IN_RUN, Decision.GIVEN_UP)
-"""The letter has a policy, but a person or a build has taken over."""
+"""The letter has a policy, but an operator or a build has taken over."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,7 +24,7 @@ class LetterWait:
     """The reason for which a letter waits. See `LetterDecision`.
 
     Attributes:
-        sentence: Why the letter waits and, if it needs a person, what to do. Masked plain text.
+        sentence: Why the letter waits and, if it needs attention, what to do. Masked plain text.
         policy_id: The letter's policy, if that explains the wait.
         earlier_letter_id: The letter of its stream that has to go first.
         error: The masked error after which a recovery is retrying.

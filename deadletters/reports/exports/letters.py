@@ -137,7 +137,7 @@ def _get_warning_details(letter: DeadLetter) -> list[Any]:
 LETTER_WAIT = Shape(
     "LetterWait",
     code=Choice(list(Decision), "decision"),
-    reason=Text("sentence", help_text="Why the letter waits and, if it needs a person, what to do."),
+    reason=Text("sentence", help_text="Why the letter waits and, if it needs attention, what to do."),
     way_out=Text("sentence", help_text="The same sentence as `reason`."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
     run_id=Id(null=True, help_text="The run that will send the letter, if there is one yet."),

@@ -31,7 +31,7 @@ RECOVERY_PAUSE_CHANGE = Shape(
     "RecoveryPauseChange",
     **PAUSE_CHANGE.fields,
     withdrawn=Integer("withdrawals.withdrawn", help_text="Recoveries that were taken from their queues."),
-    need_person=Integer("withdrawals.need_person", help_text="Those of them that are not sent again by themselves."),
+    need_person=Integer("withdrawals.need_attention", help_text="Those of them that are not sent again by themselves."),
     too_late=Integer("withdrawals.too_late", help_text="Recoveries that may still run."),
 )
 

@@ -1,6 +1,6 @@
 """A week of history for the demo: incidents, deployments, notes and finished recovery runs.
 
-It ends with a bad deploy that needs a person, an outage that the default policies recover, and messages that retry.
+It ends with a bad deploy that needs attention, an outage that the default policies recover, and messages that retry.
 
 The errors come from the demo's real handlers and tasks. The letters are dead-lettered and recovered by the same SQL
 functions as in production, which accept the current time as an argument.

@@ -155,7 +155,7 @@ _TABLE = (
         statuses=get_statuses(Event.HOLD, Event.CANCEL),
         values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
         past_label=_("Held"),
-        description=_("Stops automatic recovery until a person releases the hold."),
+        description=_("Stops automatic recovery until an operator releases the hold."),
         undo="release",
         shows_effect=True,
         icon="state-held",
@@ -209,7 +209,7 @@ _TABLE = (
         values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
         past_label=_("Reopened and held"),
         description=_(
-            "Recovered letters are held, so that a person can recover them again. That may repeat their work."
+            "Recovered letters are held, so that an operator can recover them again. That may repeat their work."
         ),
         needs_reason=True,
     ),

@@ -42,6 +42,6 @@ def resume(request: HttpRequest) -> HttpResponse:
 
 
 def _report(request: HttpRequest, result: pausing.Result) -> HttpResponse:
-    is_complete = result.is_changed and not (result.withdrawals.too_late or result.withdrawals.need_person)
+    is_complete = result.is_changed and not (result.withdrawals.too_late or result.withdrawals.need_attention)
     messages.add_message(request, messages.SUCCESS if is_complete else messages.WARNING, result.message)
     return redirect(get_referring_page(request, "deadletters:run_list"))

@@ -1,4 +1,4 @@
-"""Letters that are held without anyone's decision are brought to a person's attention."""
+"""Letters that are held without anyone's decision are brought to an operator's attention."""
 
 from datetime import timedelta
 

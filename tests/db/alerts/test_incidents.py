@@ -630,7 +630,7 @@ def test_deleting_a_rule_deletes_its_incidents():
 
 
 def create_groups(count):
-    """Create groups of one letter each. Every second one has a task of its own, which needs a person."""
+    """Create groups of one letter each. Every second one has a task of its own, which needs attention."""
     values = {"source_table": "wh_inbox", "generation": "b1", "cause": "attempts_exhausted", "envelope": {}}
     values |= {"failure_reason": 99, "attempts_when_dlq": 1, "error_fingerprint_version": 9}
     for number in range(count):

@@ -132,12 +132,12 @@ class Operations(RuleBasedStateMachine):
         self.deliveries, self.reports = [], []
         self.is_automatic = False
         self.worked = set()  # The letters whose work has been done, perhaps in part.
-        self.forbidden = set()  # Held or given up by a person.
+        self.forbidden = set()  # Held or given up by an operator.
         self.group_held = set()
         self.requested = set()
         self.cancelled = set()  # Since their latest recovery started.
         self.counted = set()  # Their latest recovery uses one of the policy's.
-        self.policy_sends = defaultdict(int)  # Those that were delivered, since a person last released the letter.
+        self.policy_sends = defaultdict(int)  # Those that were delivered, since an operator last released the letter.
 
     @initialize(is_automatic=st.booleans(), outcome=st.none() | publishes)
     def start(self, is_automatic, outcome):
@@ -456,7 +456,7 @@ class Operations(RuleBasedStateMachine):
         self.drain_inbox(succeeds=True)
 
     def follow_the_ways_out(self):
-        """With healthy workers, every other wait ends by itself, and a person can finish the letters that need one."""
+        """With healthy workers, every other wait ends by itself, and an operator can finish the other letters."""
         for _round in range(8):
             self.work()
             if set(self.get_decisions().values()) <= NEEDS_ATTENTION:

@@ -1,4 +1,4 @@
-"""Pausing all recovery sends nothing, takes back what is queued, and costs no letter its limit or its day."""
+"""Pausing all recovery sends nothing, cancels what is queued, and costs no letter its limit or its day."""
 
 from datetime import timedelta
 from uuid import UUID
@@ -300,7 +300,7 @@ def test_stopped_recovery_is_left_to_an_operator(shop, operator, sender):
     letter = queue_recovery(sender, shop, operator)
     queue_services.stop(source=INBOX, message_id=InboxMessage.objects.get().pk, user=operator)
 
-    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_attention=1)
 
     resume_and_wait(operator)
     assert shop.calls == 0
@@ -314,26 +314,26 @@ def test_delayed_recovery_is_left_to_an_operator(shop, operator, sender):
     drain()
     shop.error = None
 
-    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_attention=1)
 
     resume_and_wait(operator)
     assert shop.handled == []
     assert refreshed(letter).recovery_status == HELD
 
 
-@pytest.mark.parametrize(("sender", "need_person"), [(by_deploy, 1), (by_policy, 0)])
-def test_automatic_recovery_of_a_stopped_run_returns_to_its_policy(shop, operator, sender, need_person):
+@pytest.mark.parametrize(("sender", "need_attention"), [(by_deploy, 1), (by_policy, 0)])
+def test_automatic_recovery_of_a_stopped_run_returns_to_its_policy(shop, operator, sender, need_attention):
     queue_recovery(sender, shop, operator)
     store.set_stop_reason(RecoveryRun.objects.get().pk, StopReason.TOO_MANY_FAILURES, failed=10, completed=10)
     dispatch_runs(AMPLE_SECONDS)
 
-    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=need_person)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_attention=need_attention)
 
     assert not RecoveryRun.objects.filter(kind=RunKind.MANUAL).exists()
     RecoveryPolicy.objects.update(retries_after_deploy=False)
     cancel_unwanted_recoveries()
     resume_and_wait(operator)
-    assert shop.calls == 1 - need_person
+    assert shop.calls == 1 - need_attention
 
 
 def test_stream_that_two_runs_recover_resumes_in_order(handlers, operator):
@@ -455,7 +455,7 @@ def test_recovery_with_a_choice_of_arguments_needs_attention(operator):
     letter_services.recover(dead_letter_id=letter.pk, user=operator)
     letter.tokens.update(by_position=True)
 
-    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_person=1)
+    assert pausing.pause(user=operator).withdrawals == Withdrawals(withdrawn=1, need_attention=1)
 
     assert get_decision(letter).needs_attention
 

@@ -127,7 +127,7 @@ def test_reasons_are_counted():
         ("skipped", ItemReason.CHANGED.label, 2),
         (
             "skipped",
-            "a person has held the letter or its group, so nothing is recovered automatically until it is released",
+            "an operator has held the letter or its group, so nothing is recovered automatically until it is released",
             1,
         ),
     ]

@@ -1,4 +1,4 @@
-"""Whatever stops automation also takes back the recoveries that have not left."""
+"""Whatever stops automation also cancels the recoveries that have not left."""
 
 from datetime import timedelta
 

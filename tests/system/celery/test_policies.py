@@ -1,4 +1,4 @@
-"""A policy keeps its limit, takes back what has not left, and outlasts a killed worker."""
+"""A policy keeps its limit, cancels what has not left, and outlasts a killed worker."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -75,7 +75,7 @@ def test_nothing_runs_if_the_policy_is_deleted_while_the_workers_are_down(deploy
 
     project.deployment.restart_worker()
     send_due_letters(project, after=MINUTE)
-    project.recover(marker)  # It is queued behind any recovery that was not taken back.
+    project.recover(marker)  # It is queued behind any recovery that was not cancelled.
     project.deployment.stop_worker()
     assert [project.count("started", task_id) for task_id in task_ids] == [1] * 5
     assert {get_decision(letter).decision for letter in DeadLetter.objects.filter(message_type="fail")} == {"manual"}

@@ -84,7 +84,7 @@ class Night:
         return sorted(mail["To"].partition("@")[0] for mail in mails)
 
     def take_notifications(self, count):
-        """Return the tasks that need a person, and the event, of each new notification."""
+        """Return the tasks that need attention, and the event, of each new notification."""
         eventually(lambda: run_periodic_work() and len(self.notifications) >= count, "the notifications arrive")
         gists = [get_gist(notification["title"]) for notification in self.notifications]
         self.notifications.clear()

@@ -42,7 +42,7 @@ pytestmark = [
 ]
 
 DATA = (
-    *("Leave shop to a person", "Recover shop.PlaceOrder"),
+    *("Handle shop manually", "Recover shop.PlaceOrder"),
     *(SECRET, "no such order", "called the bank", "chargeback", "the city", "endless loop", "it was right"),
     *("erasure request", "night shift", "night", "day", "deploying", "refunded"),
     *("shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),

@@ -21,7 +21,7 @@ def test_letter_shows_the_kind_of_its_wait_and_quotes_its_warning(page):
 
     response = page.get(letter.get_absolute_url())
 
-    assert get_text(response, "[data-kind]") == "Needs a person."
+    assert get_text(response, "[data-kind]") == "Needs attention."
     assert "“There is a <b>copy</b>.”" in get_text(response, "[data-sentence]")
 
 

@@ -356,7 +356,7 @@ def test_change_of_mode_moves_a_policy_and_its_generated_name_follows(editor):
 
     editor.save(charge, mode="manual")
     assert list(RecoveryPolicy.objects.filter(is_default=False)) == [charge, broad]
-    assert RecoveryPolicy.objects.first().name == "Leave billing.charge to a person"
+    assert RecoveryPolicy.objects.first().name == "Handle billing.charge manually"
 
     editor.save(charge, mode="recover")
     assert list(RecoveryPolicy.objects.filter(is_default=False)) == [broad, charge]

@@ -1,4 +1,4 @@
-"""The overview's lists of what needs a person, what automation handles, and what has been recovered."""
+"""The overview's lists of what needs attention, what automation handles, and what has been recovered."""
 
 from datetime import timedelta
 

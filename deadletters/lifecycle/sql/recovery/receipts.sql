@@ -19,7 +19,7 @@ LANGUAGE sql STABLE AS $$
      WHERE t.dead_letter_id = p_letter AND t.cycle = p_cycle ORDER BY t.id + 0 DESC LIMIT 1
 $$;
 
--- Returns true if a person has reopened the letter since a token was issued. The person wants the work to be done again,
+-- Returns true if an operator has reopened the letter since a token was issued. The person wants the work to be done again,
 -- so no receipt, refusal or publication of that token decides the letter's status.
 CREATE FUNCTION deadletters_predates_reopening(p_issued_at timestamptz, p_reopened_at timestamptz) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$

@@ -1,6 +1,6 @@
 -- End recoveries that are blocked, overdue, unclaimed or lost. Locked rows are left for the next call.
 
--- Takes back up to p_limit sent items that wait behind an unresolved letter, usually one that has just failed again.
+-- Cancels up to p_limit sent items that wait behind an unresolved letter, usually one that has just failed again.
 -- The items are skipped, and the recovery does not count against their letters.
 --
 -- p_run: the run to check, or NULL for all. Returns the number of items.

@@ -1,4 +1,4 @@
--- Take back recoveries whose messages are still in their queues. The caller of each function has locked the letters.
+-- Cancel recoveries whose messages are still in their queues. The caller of each function has locked the letters.
 
 -- Returns a letter's requeued message, from whichever queue has it.
 --
@@ -154,11 +154,11 @@ END $$;
 -- Withdraws those of the letters' recoveries that are paused and still queued, at no cost to their limits. Returns a row
 -- for each.
 --
--- A run cannot repeat an operator's Stop or a handler's Delay, so the letter of such a message is held for a person.
+-- A run cannot repeat an operator's Stop or a handler's Delay, so the letter of such a message is held for an operator.
 --
 -- is_waiting: its run or its policy sends it after the pause.
--- needs_run: a person sent it, and no run has it now. Either none sent it, or the run is ending, or the send has used up a
---     "Retry now". It is false if the person chose how the arguments are bound, because a new run would not repeat that choice.
+-- needs_run: an operator sent it, and no run has it now. Either none sent it, or the run is ending, or the send has used up a
+--     "Retry now". It is false if the operator chose how the arguments are bound, because a new run would not repeat that choice.
 -- actor, is_due: who sent it, and whether that ended any wait for its ETA.
 -- Locks: letters, skipping locked ones, then as deadletters_withdraw_unsent.
 CREATE FUNCTION deadletters_withdraw_paused(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())

@@ -35,7 +35,7 @@ BEGIN
     IF v_eta <= p_now THEN
         RETURN NULL;
     END IF;
-    -- The ETA no longer applies once a person has had the task run before it. The sign of that is an earlier recovery
+    -- The ETA no longer applies once an operator has had the task run before it. The sign of that is an earlier recovery
     -- that had a due time, and has failed, succeeded or been retried.
     PERFORM FROM deadletters_recovery_tokens t
       WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;

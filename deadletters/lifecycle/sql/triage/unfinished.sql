@@ -50,7 +50,7 @@ RETURNS TABLE (
       FROM letters GROUP BY 1, 2, 3, 4, 5, 6, 8, 9
 $$;
 
--- Returns the groups that need a person although automation has their letters. source: '' for all of their sources.
+-- Returns the groups that need attention although automation has their letters. source: '' for all of their sources.
 --
 -- These are the current groups of the oldest letters of each outage that has become an emergency. If no rule watches a whole
 -- source, they are the groups in which the policies have had no success for the default time.

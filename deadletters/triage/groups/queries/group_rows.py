@@ -51,7 +51,7 @@ class GroupRow:
         is_unread: The group appeared or regressed after the user's previous visit.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
         active_run_id: The group's newest started or scheduled recovery run.
-        share: Its letters that need a person, or else the automatic ones, or the rest. Only `add_shares` sets it.
+        share: Its letters that need attention, or else the automatic ones, or the rest. Only `add_shares` sets it.
     """
 
     group: FailureGroup

@@ -33,7 +33,7 @@ class NextStep:
 
 
 def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> list[NextStep]:
-    """Return the steps that need a person, then the automatic ones, then the rest, each with the largest first."""
+    """Return the steps that need attention, then the automatic ones, then the rest, each with the largest first."""
     waits = count_waits([group_id], source=source, now=now)[group_id]
     by_reason = defaultdict(list)
     for wait in waits:

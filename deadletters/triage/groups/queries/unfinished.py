@@ -11,10 +11,10 @@ from queues.db import Row, fetch_all, fetch_value, uuid_array
 
 
 class Share(NamedTuple):
-    """The letters of a group that need a person, those that automation has, or those that are set aside.
+    """The letters of a group that need attention, those that automation has, or those that are set aside.
 
     Attributes:
-        is_overdue: Automation has some of them, but has taken so long that they need a person.
+        is_overdue: Automation has some of them, but has taken so long that they need attention.
         run_id: A run in which some of them wait.
     """
 
@@ -33,7 +33,7 @@ def read_share(row: Row) -> Share:
 
 
 def count_shares(group_ids: Sequence[UUID], *, source: str | None, now: datetime) -> dict[UUID, list[Share]]:
-    """Return the shares of each group, beginning with the one that needs a person."""
+    """Return the shares of each group, beginning with the one that needs attention."""
     sql = "SELECT * FROM deadletters_count_unfinished(%s::uuid[], %s, %s, %s) ORDER BY kind <> 'needs_person', kind"
     shares: dict[UUID, list[Share]] = {group_id: [] for group_id in group_ids}
     for row in fetch_all(sql, [uuid_array(group_ids), source or "", now, is_recovery_enabled()]):
@@ -42,7 +42,7 @@ def count_shares(group_ids: Sequence[UUID], *, source: str | None, now: datetime
 
 
 def is_overdue(group_id: UUID, *, source: str | None, now: datetime) -> bool:
-    """Return True if a group needs a person even for the letters that automation has."""
+    """Return True if a group needs attention even for the letters that automation has."""
     sql = """
         SELECT count(*) FROM deadletters_list_overdue_groups(%s)
          WHERE group_id = %s AND source IN ('', coalesce(%s, source))

@@ -104,7 +104,7 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
 
 
 def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
-    """Return the calls between which a person has to choose, for a letter from `get_letter`."""
+    """Return the calls between which an operator has to choose, for a letter from `get_letter`."""
     new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
     if new_parameters is None:
         return []

@@ -1,4 +1,4 @@
-"""Put each wait into one sentence: why letters wait and, if they need a person, what to do.
+"""Put each wait into one sentence: why letters wait and, if they need attention, what to do.
 
 Pages, notifications and the API all show these sentences. Each must read well under one letter and after "3 letters of
 shop.send_mail.", so none says "this letter". None contains a time.

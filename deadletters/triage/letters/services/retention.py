@@ -68,7 +68,7 @@ _IS_GROUP_HELD = RawSQL(
     [],
     output_field=BooleanField(),
 )
-# “Reopen and hold” sets a hold that lasts only until the next recovery, unlike one that a person sets later.
+# “Reopen and hold” sets a hold that lasts only until the next recovery, unlike one that an operator sets later.
 _IS_HELD_BY_REOPENING = Q(
     Q(decided_at=None) | Q(decided_at__lt=F("reopened_at")), reopened_at__isnull=False, held_by_group=None
 )

@@ -18,7 +18,7 @@ ATTENTION_STATES = (
     State.NEEDS_REBUILD,
     State.EVENT_STOPPED,
 )
-"""The states that last until a person acts, and that no dead letter reports."""
+"""The states that last until an operator acts, and that no dead letter reports."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Why the letters of a group wait, and which of them need a person."""
+"""Why the letters of a group wait, and which of them need attention."""
 
 from datetime import timedelta
 
