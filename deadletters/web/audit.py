@@ -33,7 +33,8 @@ class AuditFilterForm(FilterForm):
         for name in ("since", "until"):
             self.fields[name].help_text = ""  # The page shows one hint for both.
 
-        codes = {*queries.get_distinct_values("action", user=user), params.get("action", "")} - {""}
+        codes = {*queries.get_distinct_values("action", user=user), params.get("action", "")}
+        codes.discard("")
         choices = [(code, get_action_label(code)) for code in sorted(codes, key=get_action_label)]
         self.fields["action"].widget = forms.Select(choices=[("", _("Any")), *choices])
 

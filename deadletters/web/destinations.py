@@ -47,8 +47,9 @@ class DestinationForm(VersionedActionForm):
 @allow_params("destination")
 def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"], with_payload=False)
-    chosen = (letter.origin or {}).get("route", {}).get("chosen", "")
-    return _choose(request, letter, letter.source_table, chosen, partial(choose_destination, dead_letter_id=letter.pk))
+    route = (letter.origin or {}).get("route", {})
+    save = partial(choose_destination, dead_letter_id=letter.pk)
+    return _handle_form(request, letter, letter.source_table, route.get("chosen", ""), save)
 
 
 @require_permission(permissions.EDIT_PAYLOAD)
@@ -57,14 +58,16 @@ def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpRespons
 def choose_for_run(request: HttpRequest, run_id: UUID) -> HttpResponse:
     run = get_object_or_404(RecoveryRun, pk=run_id)
     authorize(request.user, permissions.EDIT_PAYLOAD, sources=run.sources)
-    return _choose(request, run, run.only_source, run.destination, partial(set_destination, run_id=run_id))
+    save = partial(set_destination, run_id=run_id)
+    return _handle_form(request, run, run.only_source, run.destination, save)
 
 
-def _choose(
+def _handle_form(
     request: HttpRequest, target: DeadLetter | RecoveryRun, source: str, chosen: str, save: Callable[..., None]
 ) -> HttpResponse:
-    queues = list_known_queues(source, request.GET.get("destination", chosen))
-    initial = {"row_version": target.row_version, "destination": request.GET.get("destination", chosen)}
+    preselected = request.GET.get("destination", chosen)
+    queues = list_known_queues(source, preselected)
+    initial = {"row_version": target.row_version, "destination": preselected}
     form = DestinationForm(request.POST if request.method == "POST" else None, initial=initial, queues=queues)
     if form.is_valid():
         try:

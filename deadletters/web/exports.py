@@ -71,7 +71,8 @@ def affected_subjects(request: HttpRequest) -> HttpResponseBase:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
     chunks = chain(["\ufeff"], export)  # Without a byte order mark, Excel does not read the file as UTF-8.
     response = StreamingHttpResponse(stream_with_timeout(chunks), content_type=CONTENT_TYPES["csv"])
-    return _as_attachment(response, f"subjects-{now:%Y%m%d-%H%M%S}{'' if is_complete else '-incomplete'}.csv")
+    suffix = "" if is_complete else "-incomplete"
+    return _as_attachment(response, f"subjects-{now:%Y%m%d-%H%M%S}{suffix}.csv")
 
 
 @require_permission(permissions.VIEW)

@@ -36,8 +36,9 @@ def readyz(_request: HttpRequest) -> JsonResponse:
             missing = ["definitions"] if describe_drift() else []
     except Error:
         missing = ["database"]
-    status = {"status": "waiting", "missing": missing} if missing else {"status": "ok"}
-    return JsonResponse(status, status=503 if missing else 200)
+    if missing:
+        return JsonResponse({"status": "waiting", "missing": missing}, status=503)
+    return JsonResponse({"status": "ok"})
 
 
 class HealthCheckMiddleware:

@@ -47,15 +47,15 @@ def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> tren
 
 def _load_groups(request: HttpRequest, now: datetime, source: str | None) -> Any:
     previous_visit = visits.get_previous_visit(request.session)
-    limit = backlog.MAX_GROUPS if _wants_all(request) else backlog.TOP_GROUPS
+    limit = backlog.MAX_GROUPS if _wants_all_groups(request) else backlog.TOP_GROUPS
     return backlog.get_backlog(now=now, source=source, previous_visit=previous_visit, limit=limit)
 
 
 def _load_recovered(request: HttpRequest, now: datetime, source: str | None) -> Any:
-    return backlog.get_recoveries(now=now, source=source, check_all=_wants_all(request))
+    return backlog.get_recoveries(now=now, source=source, check_all=_wants_all_groups(request))
 
 
-def _wants_all(request: HttpRequest) -> bool:
+def _wants_all_groups(request: HttpRequest) -> bool:
     return bool(request.GET.get("groups"))
 
 
@@ -77,13 +77,14 @@ def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> 
 
 
 def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
-    depths, paused = stats.get_depths(), pauses.summarize(now).by_source
+    depths = stats.get_depths()
+    pauses_by_queue = pauses.summarize(now).by_source
     return [
         {
             "source": queue,
             "depth": depths[queue],
             "oldest_due_at": depth.get_depth(queue, now=now, due_only=True).oldest_due_at,
-            "paused_by": name_authors(paused.get(queue, ())),
+            "paused_by": name_authors(pauses_by_queue.get(queue, ())),
             "perspectives": perspectives.summarize(now) if queue == PERSPECTIVES else None,
         }
         for queue in list_shown_queues()
@@ -147,10 +148,11 @@ def overview(request: HttpRequest) -> HttpResponse:
     is_empty = has_letters.value is False
     inline = ("setup", "summary", "retrying") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
-    value = sections["setup"]["result"].value
+    setup_data = sections["setup"]["result"].value
+    has_steps = setup_data and setup_data["setup"].is_unfinished and (is_empty or setup_data["can_add_rule"])
     context = {
         "sections": sections,
-        "has_steps": value and value["setup"].is_unfinished and (is_empty or value["can_add_rule"]),
+        "has_steps": has_steps,
         "is_empty": is_empty,
         "previous_visit": previous_visit,
         "now": now,
@@ -188,7 +190,8 @@ def health_notice(request: HttpRequest) -> HttpResponse:
 
 
 def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:
-    definition, source = SECTIONS[name], get_source_filter(request).source_table
+    definition = SECTIONS[name]
+    source = get_source_filter(request).source_table
     return {
         "name": name,
         "title": definition.title,

@@ -58,23 +58,28 @@ def policy_list(request: HttpRequest) -> HttpResponse:
 
 
 def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str, Any]]:
-    hidden = load_section("hidden policies", lambda: order.find_hidden(policies)).value or {}
-    done = load_section("policy activity", lambda: activity.get_activity([each.pk for each in policies])).value or {}
-    may_change, may_delete = (get_allowed_sources(user, name, RECOVER) for name in (CHANGE_POLICY, DELETE_POLICY))
-    return [
-        {
+    hidden_by = load_section("hidden policies", lambda: order.find_hidden(policies)).value or {}
+    policy_ids = [policy.pk for policy in policies]
+    activities = load_section("policy activity", lambda: activity.get_activity(policy_ids)).value or {}
+    changeable_sources = get_allowed_sources(user, CHANGE_POLICY, RECOVER)
+    deletable_sources = get_allowed_sources(user, DELETE_POLICY, RECOVER)
+
+    rows: list[dict[str, Any]] = []
+    for policy, deploy_retry in zip(policies, get_deploy_retries(policies), strict=True):
+        sources = [policy.source] if policy.source else None  # None stands for every source.
+        row = {
             "policy": policy,
             "error": format_error(policy.error_class, policy.error_code),
             "reason": "" if policy.failure_reason is None else describe_reason(policy.source, policy.failure_reason),
             "delay": format_duration(policy.first_delay_seconds),
             "deploy_retry": deploy_retry,
-            "hidden_by": hidden.get(policy.pk),
-            "activity": done.get(policy.pk),
-            "can_change": may_change.covers([policy.source] if policy.source else None),
-            "can_delete": may_delete.covers([policy.source] if policy.source else None),
+            "hidden_by": hidden_by.get(policy.pk),
+            "activity": activities.get(policy.pk),
+            "can_change": changeable_sources.covers(sources),
+            "can_delete": deletable_sources.covers(sources),
         }
-        for policy, deploy_retry in zip(policies, get_deploy_retries(policies), strict=True)
-    ]
+        rows.append(row)
+    return rows
 
 
 @require_permission(ADD_POLICY)
@@ -93,7 +98,9 @@ def add(request: HttpRequest) -> HttpResponse:
 
     policy = RecoveryPolicy(**selectors)
     cause = selectors.pop("cause")
-    if existing := RecoveryPolicy.objects.filter(**selectors, cause__in=[cause] if cause else ["", *ORDINARY_CAUSES]):
+    causes = [cause] if cause else ["", *ORDINARY_CAUSES]
+    existing = RecoveryPolicy.objects.filter(**selectors, cause__in=causes)
+    if existing:
         messages.warning(request, _("These letters already have this policy."))
         may_change = policy.source in get_allowed_sources(request.user, CHANGE_POLICY)
         return redirect("deadletters:policy_edit", existing[0].pk) if may_change else redirect(existing[0])
@@ -111,7 +118,8 @@ def edit(request: HttpRequest, policy_id: int) -> HttpResponse:
 
 def _edit(request: HttpRequest, before: RecoveryPolicy | None, policy: RecoveryPolicy) -> HttpResponse:
     form = PolicyForm(request.POST if request.method == "POST" else None, instance=policy)
-    allowed = get_allowed_sources(request.user, CHANGE_POLICY if before else ADD_POLICY, RECOVER)
+    permission = CHANGE_POLICY if before else ADD_POLICY
+    allowed = get_allowed_sources(request.user, permission, RECOVER)
     widget = form.fields["source"].widget
     widget.choices = [(name, label) for name, label in widget.choices if allowed.covers([name] if name else None)]
     if form.is_bound and not form.errors:
@@ -135,7 +143,8 @@ def move(request: HttpRequest, policy_id: int) -> HttpResponse:
     form = MoveForm(request.POST)
     cancellation = None
     if form.is_valid():
-        is_up, seen_ids = form.cleaned_data["direction"] == "up", [int(pk) for pk in form.cleaned_data["seen"].split()]
+        is_up = form.cleaned_data["direction"] == "up"
+        seen_ids = [int(pk) for pk in form.cleaned_data["seen"].split()]
         try:
             cancellation = services.move_policy(policy_id, is_up=is_up, user=request.user, seen_ids=seen_ids)
         except RecoveryPolicy.DoesNotExist:

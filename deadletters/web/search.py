@@ -49,56 +49,80 @@ def search(request: HttpRequest) -> HttpResponse:
         return redirect("deadletters:letter_list")
 
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
-    if subject := _find_typed_subject(text, subjects.rows):
+    if subject := _find_subject_by_type_and_id(text, subjects.rows):
         return redirect(_get_subject_url(subject))
-    return _search_further(request, text, filters, subjects)
+    return _search_letters_and_messages(request, text, filters, subjects)
 
 
-def _search_further(
+def _search_letters_and_messages(
     request: HttpRequest, text: str, filters: LetterFilter, subjects: CursorPage[SubjectRow]
 ) -> HttpResponse:
     """Search the letters and the queued messages too, and show all results or open the only one."""
     now = timezone.now()
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
-    by_id = letters.rows if filters.exact_id else []
-    # An imported message's ID is stored as a hash unless it is a UUID with hyphens. A masked ID must not be confirmed.
-    if (source_id := get_source_id(text)) != filters.exact_id and mask_text(text) == text:
-        by_id = [*by_id, *listing.get_page(LetterFilter(q=str(source_id), size=MAX_ROWS), now=now).rows]
-    if is_unknown_id := bool(filters.exact_id and not by_id):
-        filters = LetterFilter(q=filters.q[1:])  # The list reads a whole UUID as an ID, and a part of it as text.
-        letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
-    rows = list({row.letter.pk: row for row in (*by_id, *letters.rows)}.values())
 
+    id_matches = letters.rows if filters.exact_id else []
+    # An imported message's ID is stored as a hash unless it is a UUID with hyphens, so search for the hash too.
+    # Skip this if pages would mask the text, because a match would confirm a guess at a secret.
+    source_id = get_source_id(text)
+    if source_id != filters.exact_id and mask_text(text) == text:
+        imported = listing.get_page(LetterFilter(q=str(source_id), size=MAX_ROWS), now=now)
+        id_matches = [*id_matches, *imported.rows]
+
+    is_unknown_id = bool(filters.exact_id and not id_matches)
+    if is_unknown_id:
+        # The UUID may still occur in an error. `LetterFilter` treats a whole UUID as an ID, so drop its first
+        # character to search for it as text.
+        filters = LetterFilter(q=filters.q[1:])
+        letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
+    rows_by_letter = {row.letter.pk: row for row in (*id_matches, *letters.rows)}  # Removes duplicates.
+    rows = list(rows_by_letter.values())
+
+    # The redirect target if only letters match. None keeps the user on the results page.
     letters_url = None if is_unknown_id else get_list_url(filters)
-    if by_id:
+    if id_matches:
         letters_url = rows[0].letter.get_absolute_url() if len(rows) == 1 else None
-    if queued.value and not (queued.value.is_timed_out or queued.value.unexamined):
-        found = _list_other_messages(queued.value.pages, rows)
-        if url := _choose_only_result(subjects.rows, found, has_letters=bool(rows), letters_url=letters_url):
+    # Redirect only if all queued messages were searched. Otherwise there may be more results.
+    lookup = queued.value
+    if lookup and not (lookup.is_timed_out or lookup.unexamined):
+        messages = _exclude_recoveries(lookup.pages, rows)
+        if url := _choose_only_result(subjects.rows, messages, has_letters=bool(rows), letters_url=letters_url):
             return redirect(url)
-    subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
-    context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
-    context |= {"all_letters_url": get_list_url(filters), "queued": queued, "value": _get_value(text[:MAX_TEXT])}
+
+    context = {
+        "site_query": text[:MAX_TEXT],
+        "subjects": replace(subjects, rows=affected.add_latest_letters(subjects.rows)),
+        "page": letters,
+        "rows": rows,
+        "now": now,
+        "all_letters_url": get_list_url(filters),
+        "queued": queued,
+        "value": _get_payload_search_term(text[:MAX_TEXT]),
+    }
     return render(request, "deadletters/search.html", context)
 
 
-def _find_typed_subject(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:
+def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:
     """Return the one subject that a type and an ID name, even if errors quote them or longer IDs start with them."""
-    exact = [subject for subject in subjects if subject.is_exact]
-    return exact[0] if len(exact) == 1 and exact[0].id not in (text, text.removeprefix("#")) else None
+    exact_matches = [subject for subject in subjects if subject.is_exact]
+    if len(exact_matches) != 1:
+        return None
+    subject = exact_matches[0]
+    is_bare_id = subject.id in (text, text.removeprefix("#"))
+    return None if is_bare_id else subject
 
 
-def _list_other_messages(pages: Sequence[MessagePage], rows: Sequence[LetterRow]) -> list[QueuedMessage]:
+def _exclude_recoveries(pages: Sequence[MessagePage], rows: Sequence[LetterRow]) -> list[QueuedMessage]:
     """Leave out the recoveries of the letters that were found, which are no second result."""
     letter_ids = {row.letter.pk for row in rows}
     return [message for page in pages for message in page.rows if message.dead_letter_id not in letter_ids]
 
 
-def _get_value(text: str) -> str:
+def _get_payload_search_term(text: str) -> str:
     """Return what a payload would have: the ID in a text such as "order 1042" or "#1042", or else the whole text."""
-    subject = re.fullmatch(r"(?:[^\W\d]+[ :] ?)?#?([^\s:]*\d[^\s:]*)", text)
-    return subject[1] if subject else text
+    match = re.fullmatch(r"(?:[^\W\d]+[ :] ?)?#?([^\s:]*\d[^\s:]*)", text)
+    return match[1] if match else text
 
 
 def _choose_only_result(

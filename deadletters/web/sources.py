@@ -99,7 +99,8 @@ def add(request: HttpRequest) -> HttpResponse:
     if form.is_valid():
         name = form.cleaned_data["name"]
         try:
-            return _render_detail(request, name, token=services.add_source(user=request.user, name=name))
+            token = services.add_source(user=request.user, name=name)
+            return _render_detail(request, name, token=token)
         except ValidationError as error:
             form.add_service_error(error)
         if form.has_error("name", "unique"):
@@ -133,7 +134,8 @@ def revoke(request: HttpRequest, source_name: str) -> HttpResponse:
     form = RevokeForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The token ID is invalid. Nothing was changed."))
-    token_id, message = form.cleaned_data["token_id"], _("Revoked the token.")
+    token_id = form.cleaned_data["token_id"]
+    message = _("Revoked the token.")
     try:
         if form.cleaned_data["hold_letters"]:
             _revoked, held = revoke_and_hold(user=request.user, name=source_name, token_id=token_id)
@@ -180,7 +182,8 @@ def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
 @sensitive_variables()
 def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPStatus.OK, **extra: Any) -> HttpResponse:
     remote = get_object_or_404(RemoteSource, name=name)
-    now, url = database_now(), _get_client_url(request)
+    now = database_now()
+    url = _get_client_url(request)
     context = {
         "source": get_sources(now, only=name)[0],
         "now": now,

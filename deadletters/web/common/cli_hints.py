@@ -54,13 +54,15 @@ def build_command(subcommand: str, *args: object, filters: ListFilter | None = N
 def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
     """Return the commands that the user may run on a letter."""
     letter_id = letter.dead_letter_id
-    by_action = {
+    # The commands of these triage actions need no input except the letter's ID.
+    simple_commands = {
+        action.name: [build_command(action.name.replace("_", "-"), letter_id)]
+        for action in get_buttons(letter)
+        if not action.fields
+    }
+    commands_by_action = {
         "recover": [build_command("recover", letter_id)],
-        **{
-            action.name: [build_command(action.name.replace("_", "-"), letter_id)]
-            for action in get_buttons(letter)
-            if not action.fields
-        },
+        **simple_commands,
         "reopen_recovered": [build_command("reopen-recovered", letter_id, comment=PLACEHOLDER)],
         "assign": [build_command("triage", letter_id, owner=PLACEHOLDER, comment=PLACEHOLDER)],
         "note": [build_command("note", letter_id, text=PLACEHOLDER)],
@@ -71,9 +73,9 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
         "purge": [build_command("purge", letter_id, comment=PLACEHOLDER)],
     }
     if edit.get_edit_restriction(letter):
-        del by_action["edit"]
+        del commands_by_action["edit"]
     commands = [build_command("show", letter_id)]
-    for name, action_commands in by_action.items():
+    for name, action_commands in commands_by_action.items():
         if ACTIONS[name].is_permitted(request.user, letter) and ACTIONS[name].applies_to(letter):
             commands += action_commands
     return commands
@@ -95,8 +97,9 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
 
     is_own = _is_own_task(letter)
     properties = contents.metadata.get("properties")
-    content_type = properties and properties.get("content_type")
-    if is_pickle := may_be_pickle(content_type and content_type.value):
+    content_type = properties.get("content_type") if properties else None
+    is_pickle = may_be_pickle(content_type.value if content_type else None)
+    if is_pickle:
         # A reported pickle could hide any code, so its decoded view is replayed. Its source may have been remote.
         is_reported = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
         needs_payload = is_own and not is_reported
@@ -150,8 +153,11 @@ def for_run(request: HttpRequest, run: RecoveryRun) -> Sequence[str]:
         return commands
     if run.state == RunState.READY and run.starts_at is None:
         commands.append(build_command("runs start", run.run_id, count=runs.count_waiting(run.run_id)))
-    by_state = {RunState.RUNNING: ["pause", "stop"], RunState.PAUSED: ["resume", "stop"], RunState.READY: ["stop"]}
-    return [
-        *commands,
-        *(build_command(f"runs {subcommand}", run.run_id) for subcommand in by_state.get(RunState(run.state), [])),
-    ]
+    verbs_by_state = {
+        RunState.RUNNING: ["pause", "stop"],
+        RunState.PAUSED: ["resume", "stop"],
+        RunState.READY: ["stop"],
+    }
+    for verb in verbs_by_state.get(RunState(run.state), []):
+        commands.append(build_command(f"runs {verb}", run.run_id))
+    return commands

@@ -132,5 +132,7 @@ def _login_redirect(request: HttpRequest) -> HttpResponse:
         return HttpResponseClientRedirect(redirect_to_login(get_referring_page(request), login_url).url)
     if request.resolver_match and request.resolver_match.url_name in PAGE_URL_NAMES:
         url = request.get_full_path()
-        return redirect_to_login(get_referring_page(request, url) if request.method == "POST" else url, login_url)
+        if request.method == "POST":
+            url = get_referring_page(request, default=url)
+        return redirect_to_login(url, login_url)
     return redirect_to_login(get_referring_page(request), login_url)

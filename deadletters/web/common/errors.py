@@ -28,9 +28,8 @@ def error_response(
     else:
         # Context processors load the session and the user, which must not happen when the database has just failed.
         is_server_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR
-        response = render(
-            None if is_server_error else request, template, {"message": message, **context}, status=status
-        )
+        template_request = None if is_server_error else request
+        response = render(template_request, template, {"message": message, **context}, status=status)
     patch_vary_headers(response, ["HX-Request"])
     add_never_cache_headers(response)
     return response
@@ -99,7 +98,8 @@ def server_error(request: HttpRequest) -> HttpResponse:
 def timed_out(request: HttpRequest) -> HttpResponse:
     """Return 503 after a statement timeout has rolled back the request's transaction."""
     if request.method == "POST":
-        message, retry_url = _("The database took too long to respond. Nothing was changed. Try again."), ""
+        message = _("The database took too long to respond. Nothing was changed. Try again.")
+        retry_url = ""
     else:
         message = _("The database took too long to respond. Try again or use a narrower filter.")
         retry_url = request.get_full_path()

@@ -112,5 +112,5 @@ class SeenField(forms.CharField):
         return [
             FieldChange(label, seen[label], value)
             for label, value in current.items()
-            if seen.get(label, value) != value
+            if label in seen and seen[label] != value
         ]

@@ -35,10 +35,12 @@ def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View
             if not (wants_fragment(request) and "X-Version" in request.headers):
                 return view(request, *args, **kwargs)
             state = get_state(request, *args, **kwargs)
-            digest, now = get_digest(request.get_full_path(), state), int(time.time())
-            seen = request.headers["X-Version"]
-            if state is not None and any(seen == f"{digest}-{now - age}" for age in range(MAX_AGE_SECONDS)):
-                return HttpResponse(status=HTTPStatus.NO_CONTENT, headers={"X-Version": seen})
+            digest = get_digest(request.get_full_path(), state)
+            now = int(time.time())
+            client_version = request.headers["X-Version"]
+            unexpired_versions = (f"{digest}-{now - age}" for age in range(MAX_AGE_SECONDS))
+            if state is not None and client_version in unexpired_versions:
+                return HttpResponse(status=HTTPStatus.NO_CONTENT, headers={"X-Version": client_version})
             response = view(request, *args, **kwargs)
             response["X-Version"] = f"{digest}-{now}"
             return response

@@ -31,8 +31,9 @@ def is_reachable(path: str) -> bool:
     if settings.APPEND_SLASH and not path.endswith("/"):
         paths.append(f"{paths[0]}/")
     if has_middleware("django.middleware.locale.LocaleMiddleware"):
-        paths += [f"/{translation.get_language() or settings.LANGUAGE_CODE}{each}" for each in paths]
-    return any(resolve_path(get_script_prefix() + each[1:]) for each in paths)
+        language = translation.get_language() or settings.LANGUAGE_CODE
+        paths += [f"/{language}{candidate}" for candidate in paths]
+    return any(resolve_path(get_script_prefix() + candidate[1:]) for candidate in paths)
 
 
 def _get_path_info(path: str) -> str:

@@ -46,13 +46,14 @@ def measure_growth(request: HttpRequest, scope: Letters | Matching) -> dict[str,
 
     The page sends the number that it showed as `shown`: in the form, or in the URL if its rows share one form.
     """
-    text = request.POST.get("shown") or request.GET.get("shown", "")
-    if not isinstance(scope, Matching) or not re.fullmatch("[0-9]{1,12}", text):
+    shown_text = request.POST.get("shown") or request.GET.get("shown", "")
+    if not isinstance(scope, Matching) or not re.fullmatch("[0-9]{1,12}", shown_text):
         return None
+    shown = int(shown_text)
     count = load_section("growth", lambda: count_letters(scope.filters, now=timezone.now(), exactly=True)).value
-    if count is None or count.total <= int(text):
+    if count is None or count.total <= shown:
         return None
-    return {"shown": int(text), "total": count.total, "added": count.total - int(text)}
+    return {"shown": shown, "total": count.total, "added": count.total - shown}
 
 
 def parse_list_filter(data: QueryDict) -> LetterFilter:

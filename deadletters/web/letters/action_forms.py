@@ -162,7 +162,8 @@ class TriageActionForm(LetterActionForm):
         self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
         self.fields["reason"].required = action.needs_reason
         letters = DeadLetter.objects.filter(pk=letter.pk)
-        self.released = find_released_messages(letters) if action.unblocks_stream and letter.stream_id else None
+        may_unblock = action.unblocks_stream and letter.stream_id
+        self.released = find_released_messages(letters) if may_unblock else None
         if self.released:
             self.initial["digest"] = get_digest([self.initial["digest"], self.released.type_names])
 
@@ -173,8 +174,9 @@ class TriageActionForm(LetterActionForm):
 
     def clean(self) -> None:
         names = self.action.fields
-        values = [source.get(name) for source in (self.cleaned_data, self.initial) for name in names]
-        if names and not self.errors and all(value in EMPTY_VALUES for value in values):
+        submitted_values = [self.cleaned_data.get(name) for name in names]
+        current_values = [self.initial.get(name) for name in names]
+        if names and not self.errors and all(value in EMPTY_VALUES for value in submitted_values + current_values):
             self.add_error(names[0], ValidationError(_("Enter a value."), code="required"))
 
 
@@ -208,7 +210,8 @@ class EditForm(SendingForm):
 
         task = describe_task(letter.message_type, contents)
         self.argument_fields = {}
-        for name, value in task.arguments if task else ():
+        arguments = task.arguments if task else ()
+        for name, value in arguments:
             if name.isidentifier():
                 widget = forms.TextInput(attrs={"placeholder": value, "autocomplete": "off", "data-no-draft": True})
                 self.fields[f"argument_{name}"] = forms.CharField(label=name, required=False, widget=widget)
@@ -217,7 +220,7 @@ class EditForm(SendingForm):
 
     def clean(self) -> dict[str, Any] | None:
         data = self.cleaned_data
-        if self.has_new_names():
+        if self.masking_has_changed():
             self.add_conflict()
         values = {name: data[field] for field, name in self.argument_fields.items() if data.get(field)}
         if values and "payload" in data:
@@ -230,7 +233,7 @@ class EditForm(SendingForm):
     def clean_payload(self) -> str:
         return str(self.cleaned_data["payload"]).replace("\r\n", "\n")
 
-    def has_new_names(self) -> bool:
+    def masking_has_changed(self) -> bool:
         """Return True if a worker has since reported argument names or an unregistered task. Both renumber masks."""
         if self.initial["was_unregistered"] and not self.cleaned_data.get("was_unregistered"):
             return True
@@ -238,7 +241,7 @@ class EditForm(SendingForm):
 
     def payload_has_changed(self) -> bool:
         """Return True unless the stored payload is still the one that the user started to edit, with the same masks."""
-        return self.cleaned_data.get("version") != self.initial["version"] or self.has_new_names()
+        return self.cleaned_data.get("version") != self.initial["version"] or self.masking_has_changed()
 
     def discard_submitted_payload(self) -> None:
         """Show the current payload, with the hidden fields that describe it, instead of the submitted text."""

@@ -33,8 +33,8 @@ def suggest(request: HttpRequest) -> HttpResponse:
     token = get_last_token(search)
     suggestions = _suggest_values(token, request.user.get_username()) if token.key else suggest_keys(search, token)
     if token.key in ("", "source") and Source.INBOX not in list_shown_queues():
-        with_letters = list_sources()
-        unused = {"perspective:", *(f"source:{name}" for name in SOURCES if name not in with_letters)}
+        sources_with_letters = list_sources()
+        unused = {"perspective:", *(f"source:{name}" for name in SOURCES if name not in sources_with_letters)}
         suggestions = [suggestion for suggestion in suggestions if suggestion.text not in unused]
     return render(request, "deadletters/letters/_suggestions.html", {"suggestions": suggestions})
 
@@ -55,8 +55,9 @@ def _suggest_values(token: PartialToken, username: str) -> Sequence[Suggestion]:
     descriptions = {username: _("You"), UNASSIGNED: _("Unassigned")} if token.key == "owner" else {}
     if token.key in ("since", "until"):
         descriptions = {value: field.display(value) for value in field.suggestions}
-    fixed = autocomplete.rank_matches(list(dict.fromkeys([*descriptions, *field.suggestions])), token.text)
-    values = list(dict.fromkeys([*fixed, *autocomplete.suggest_values(token.key, token.text)]))
-    return [
-        suggest_value(token.key, value, descriptions.get(value, "")) for value in values[: autocomplete.MAX_VALUES * 2]
-    ]
+    fixed_candidates = list(dict.fromkeys([*descriptions, *field.suggestions]))  # Removes duplicates, in order.
+    fixed_values = autocomplete.rank_matches(fixed_candidates, token.text)
+    stored_values = autocomplete.suggest_values(token.key, token.text)
+    values = list(dict.fromkeys([*fixed_values, *stored_values]))
+    limit = autocomplete.MAX_VALUES * 2  # For the fixed and the stored values together.
+    return [suggest_value(token.key, value, descriptions.get(value, "")) for value in values[:limit]]

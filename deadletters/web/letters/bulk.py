@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Any
+from uuid import UUID
 
 from django import forms
 from django.contrib import messages
@@ -72,11 +73,12 @@ class SelectionForm(forms.Form):
         if self.errors:
             raise ValidationError(_("The request is incomplete. Reload the list and try again."), code="invalid")
         self.list_filter = parse_list_filter(self.params)
-        self.selection = scope = parse_selection(self.params)
+        scope = parse_selection(self.params)
+        self.submitted_scope = scope
         now = database_now()
         if isinstance(scope, Matching):
             requested_at = min(self.cleaned_data["requested_at"], now)
-            self.selection = Matching(filters=scope.filters.with_absolute_times(requested_at))
+            self.submitted_scope = Matching(filters=scope.filters.with_absolute_times(requested_at))
             scope = Matching(filters=scope.filters.frozen_at(requested_at))
         self.with_recovering = bulk.adds_recovering(scope, self.cleaned_data["action"])
         self.ids = bulk.resolve_selection(scope, now=now, with_recovering=self.with_recovering)
@@ -87,9 +89,12 @@ class SelectionForm(forms.Form):
         letters = DeadLetter.objects.filter(pk__in=self.ids)
         authorize_selection(user, permission, letters)
         allowed = get_allowed_sources(user, permission)
-        refused = {} if allowed.is_all else dict(letters.exclude(allowed.as_filter()).values_list("pk", "source_table"))
+        refused: dict[UUID, str] = {}  # The source of each letter that the permission does not cover.
+        if not allowed.is_all:
+            refused = dict(letters.exclude(allowed.as_filter()).values_list("pk", "source_table"))
         self.permitted_ids = [pk for pk in self.ids if pk not in refused]
-        self.left_out, self.refusal = len(refused), explain_refusal(user, permission, refused.values())
+        self.left_out = len(refused)
+        self.refusal = explain_refusal(user, permission, refused.values())
 
 
 class ConfirmationForm(ActionForm):
@@ -102,7 +107,7 @@ class ConfirmationForm(ActionForm):
     typed_count = forms.CharField(widget=forms.TextInput(attrs={"inputmode": "numeric", "autocomplete": "off"}))
 
     def __init__(self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter]) -> None:
-        self.applicable = sum(map(action.applies_to, letters))
+        self.applicable = sum(1 for letter in letters if action.applies_to(letter))
         super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
         self.released = None
         if action.unblocks_stream:
@@ -112,7 +117,10 @@ class ConfirmationForm(ActionForm):
             self.initial["digest"] = get_digest([self.initial["digest"], self.released.type_names])
         self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
         self.fields["reason"].required = action.needs_reason
-        del self.fields["reason" if action.name == "note" else "text"]
+        if action.name == "note":
+            del self.fields["reason"]
+        else:
+            del self.fields["text"]
         if self.applicable > bulk.CONFIRM_ABOVE:
             self.fields["typed_count"].label = _("Type %(count)s to confirm") % {"count": self.applicable}
         else:
@@ -124,10 +132,12 @@ class ConfirmationForm(ActionForm):
 
     def clean(self) -> None:
         if self.cleaned_data.get("digest") != self.initial["digest"]:
-            before = self.cleaned_data.get("count")
-            changes = [FieldChange(str(_("Letters affected")), before, self.applicable)]
+            shown_count = self.cleaned_data.get("count")
+            changes = []
+            if shown_count != self.applicable:
+                changes.append(FieldChange(str(_("Letters affected")), shown_count, self.applicable))
             self.add_conflict(
-                changes if before != self.applicable else [],
+                changes,
                 message=str(_("Some letters changed or failed again. Nothing was saved. Review them and try again.")),
                 **self.initial,
             )
@@ -173,7 +183,7 @@ def apply(request: HttpRequest) -> HttpResponse:
         return _render_confirmation(request, selection, form, letters)
 
     with translation.override(None):
-        description = selection.selection.describe()
+        description = selection.submitted_scope.describe()
     try:
         result = services.bulk_triage(
             user=request.user,
@@ -196,7 +206,9 @@ def apply(request: HttpRequest) -> HttpResponse:
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
     letters = DeadLetter.objects.filter(pk__in=selection.permitted_ids).order_by("pk")
     columns = (*STATE_COLUMNS, *TRIAGE_COLUMNS, *selection.cleaned_data["action"].obstacle_columns)
-    return list((letters.locked() if lock else letters).only(*columns))
+    if lock:
+        letters = letters.locked()
+    return list(letters.only(*columns))
 
 
 def _get_return_url(selection: SelectionForm) -> str:
@@ -207,23 +219,25 @@ def _render_confirmation(
     request: HttpRequest, selection: SelectionForm, form: ConfirmationForm, letters: Sequence[DeadLetter]
 ) -> HttpResponse:
     action = selection.cleaned_data["action"]
-    filters = selection.selection.filters if isinstance(selection.selection, Matching) else None
+    filters = selection.submitted_scope.filters if isinstance(selection.submitted_scope, Matching) else None
     label = _("Add a note to") if action.name == "note" else action.label
-    in_status = (letter for letter in letters if not action.get_blocking_status(letter))
-    restrictions = Counter(filter(None, map(action.get_obstacle, in_status)))
+    # Count the letters whose status allows the action, but which it skips for another reason, by that reason.
+    obstacles = [action.get_obstacle(letter) for letter in letters if not action.get_blocking_status(letter)]
+    restrictions = Counter(obstacle for obstacle in obstacles if obstacle)
+    statuses = Counter(letter.recovery_status for letter in letters)
     context = {
         "selection": selection,
         "form": form,
         "action": action,
         "title": f"{label} {letter_count(form.applicable)}",
         "matching": filters,
-        "growth": measure_growth(request, selection.selection),
+        "growth": measure_growth(request, selection.submitted_scope),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
         "skipped": len(letters) - form.applicable - restrictions.total(),
         "restrictions": restrictions.most_common(),
-        "statuses": dict(Counter(letter.recovery_status for letter in letters)),
-        "cancelled": action.cancels_recovery and sum(letter.recovery_status == RECOVERING for letter in letters),
+        "statuses": dict(statuses),
+        "cancelled": statuses[RECOVERING] if action.cancels_recovery else 0,
         "rows": get_newest_rows(selection.permitted_ids, SAMPLE_SIZE),
         "now": timezone.now(),
         "cancel_url": _get_return_url(selection),
@@ -235,18 +249,18 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
     action = selection.cleaned_data["action"]
     context = {"action": action, "result": result, "skipped": Counter(result.skipped).most_common()}
     if result.count and result.started_at:
-        entries = AuditFilter(
+        audit_filter = AuditFilter(
             actor=request.user.get_username(),
             action="note" if action.name == "note" else "triage",
             since=result.started_at.isoformat(),
         )
-        context["audit_url"] = f"{reverse('deadletters:audit_list')}?{entries.query()}"
+        context["audit_url"] = f"{reverse('deadletters:audit_list')}?{audit_filter.query()}"
     undo_ids = set(result.ids) if action.undo else set()
     if action.undo and RECOVERING not in BULK_ACTIONS[action.undo].statuses:
         undo_ids -= result.cancellation.too_late
     if action.undo == "release":  # It would also end the holds that these letters had before.
-        with_reason = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
-        undo_ids -= set(with_reason.values_list("pk", flat=True))
+        held_by_system = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
+        undo_ids -= set(held_by_system.values_list("pk", flat=True))
     if 0 < len(undo_ids) <= MAX_UNDO_LETTERS and request.user.has_perm(BULK_ACTIONS[action.undo].permission):
         query = {
             "action": action.undo,
@@ -258,7 +272,8 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
         context["undo_label"] = BULK_ACTIONS[action.undo].label
     html = render_to_string("deadletters/letters/_bulk_message.html", context)
     is_complete = result.count and not result.cancellation.too_late
-    messages.add_message(request, messages.SUCCESS if is_complete else messages.WARNING, html)
+    level = messages.SUCCESS if is_complete else messages.WARNING
+    messages.add_message(request, level, html)
 
 
 def _invalid_selection(request: HttpRequest, selection: SelectionForm) -> HttpResponse:

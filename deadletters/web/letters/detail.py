@@ -52,10 +52,10 @@ MAX_FILTERS = 50
 MAX_REVEAL_CHOICES = 100
 
 
-def _check_list(query: str) -> str:
+def _check_list_param(query: str) -> str:
     """Return the problem with a value of `LIST_PARAM`, or "" if it is valid."""
     try:
-        _parse_list(query)
+        _parse_list_param(query)
     except ValidationError as exc:
         return _("contains an invalid filter: %(error)s") % {"error": error_message(exc).rstrip(".")}
     return ""
@@ -63,7 +63,7 @@ def _check_list(query: str) -> str:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(before=check_timestamp, **{LIST_PARAM: _check_list})
+@allow_params(before=check_timestamp, **{LIST_PARAM: _check_list_param})
 def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show a letter. `before` selects an older page of its timeline, which htmx can request on its own."""
     letter = get_letter_or_404(dead_letter_id)
@@ -90,7 +90,7 @@ def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params("seen", **{LIST_PARAM: _check_list})
+@allow_params("seen", **{LIST_PARAM: _check_list_param})
 @skip_unchanged(_get_poll_state)
 def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Refresh a letter's page. Return 204 if `seen`, the poll token of the loaded page, is still current."""
@@ -342,12 +342,12 @@ def _get_list_filter(request: HttpRequest) -> LetterFilter | None:
         return None
     # An invalid list must not prevent an action, so only the GET views reject it.
     try:
-        return _parse_list(request.GET[LIST_PARAM])
+        return _parse_list_param(request.GET[LIST_PARAM])
     except ValidationError:
         return None
 
 
-def _parse_list(query: str) -> LetterFilter:
+def _parse_list_param(query: str) -> LetterFilter:
     try:
         pairs = parse_qsl(query, strict_parsing=True, max_num_fields=MAX_FILTERS) if query else []
     except ValueError as exc:

@@ -72,7 +72,8 @@ def poll(request: HttpRequest) -> HttpResponse:
     header X-Rows has the "id:row_version" of each row. Only the rows that have changed are returned.
     """
     params = request.GET.copy()
-    seen, newest = ("".join(params.pop(name, [])) for name in ("seen", "newest"))
+    seen_digest = "".join(params.pop("seen", []))
+    newest = "".join(params.pop("newest", []))
     try:
         filters = parse_filters(params)
         cursor = Cursor.parse(newest) if newest else None
@@ -81,14 +82,15 @@ def poll(request: HttpRequest) -> HttpResponse:
     if not wants_fragment(request):
         return redirect(get_list_url(filters))
     now = timezone.now()
-    versions = dict(_SHOWN_ROW.findall(request.headers.get("X-Rows", ""))[: max(SIZES)])
-    letters = DeadLetter.objects.filter(pk__in=list(versions)).only("row_version", "recovery_status")
-    changed_ids = [letter.pk for letter in letters if str(letter.row_version) != versions[str(letter.pk)]]
+    shown_rows = _SHOWN_ROW.findall(request.headers.get("X-Rows", ""))
+    shown_versions = dict(shown_rows[: max(SIZES)])  # No page has more rows than this.
+    letters = DeadLetter.objects.filter(pk__in=list(shown_versions)).only("row_version", "recovery_status")
+    changed_ids = [letter.pk for letter in letters if str(letter.row_version) != shown_versions[str(letter.pk)]]
     context = {
         "filters": filters,
         "now": now,
         "count": 0 if filters.after else listing.count_newer(filters, cursor, now=now),
-        "is_outdated": seen != _get_page_digest(letters, counts.read_counters(filters)),
+        "is_outdated": seen_digest != _get_page_digest(letters, counts.read_counters(filters)),
         "rows": get_newest_rows(changed_ids, len(changed_ids)) if changed_ids else (),
         "can_act": bool(changed_ids) and can_act(request.user),
     }
@@ -160,11 +162,14 @@ def _render_list(
         return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
 
     count = load_section("letters_count", count_letters)
-    seen = _get_page_digest((row.letter for row in page.rows), count.value if counts.has_counters(filters) else None)
-    poll_params = urlencode({"newest": page.newest or "", "seen": seen})
+    # A poll reads the total only from the counter tables, so the digest omits a total from anywhere else.
+    polled_count = count.value if counts.has_counters(filters) else None
+    digest = _get_page_digest((row.letter for row in page.rows), polled_count)
+    poll_params = urlencode({"newest": page.newest or "", "seen": digest})
+    page_query = filters.query(after=str(filters.after or ""))
     context |= {
         "now": now,
-        "poll_query": f"{poll_params}&{filters.query(after=str(filters.after or ''))}",
+        "poll_query": f"{poll_params}&{page_query}",
         "page": page,
         "count": count,
         "has_letters": bool(page.rows) or DeadLetter.objects.exists(),

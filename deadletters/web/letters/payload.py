@@ -58,7 +58,8 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         context["unsaved_text"] = request.POST.get("payload")
         form.discard_submitted_payload()
     if is_valid:
-        text, step = form.cleaned_data["payload"], request.POST.get("step")
+        text = form.cleaned_data["payload"]
+        step = request.POST.get("step")  # The button that the user pressed.
         if step == "recover":
             authorize(request.user, ACTIONS["recover"].permission, sources=[letter.source_table])
         try:
@@ -69,7 +70,8 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
                 row_version=letter.row_version,
                 max_bytes=MAX_EDITED_BYTES,
             )
-            if form.mark_previewed() and step in ("save", "recover"):
+            was_previewed = form.mark_previewed()
+            if was_previewed and step in ("save", "recover"):
                 _save_edit(request, letter, text, form.cleaned_data["reason"], should_recover=step == "recover")
                 return redirect(letter)
         except ValidationError as exc:
@@ -173,14 +175,14 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 
 def _render_version(
-    request: HttpRequest, letter: DeadLetter, number: int, form: RestoreForm, other: int = 0
+    request: HttpRequest, letter: DeadLetter, number: int, form: RestoreForm, compare_with: int = 0
 ) -> HttpResponse:
     latest = letter.edited_version or 0
     if not 1 <= number <= latest:
         raise Http404
-    if not 1 <= other <= latest:
-        other = number - 1 if number > 1 else 2
-    old, new = sorted((number, other))
+    if not 1 <= compare_with <= latest:
+        compare_with = number - 1 if number > 1 else 2
+    old, new = sorted((number, compare_with))
     can_edit = ACTIONS["edit"].is_permitted(request.user, letter) and not editing.get_edit_restriction(letter)
     context = {
         "letter": letter,

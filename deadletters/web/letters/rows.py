@@ -64,7 +64,8 @@ def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         return _render_row(request, get_row(letter.pk), message=message, is_error=is_error)
     # The letter may no longer match the list's filter, so the message links to it.
     html = render_to_string("deadletters/letters/_row_message.html", {"letter": letter, "message": message})
-    messages.add_message(request, messages.ERROR if is_error else messages.SUCCESS, html)
+    level = messages.ERROR if is_error else messages.SUCCESS
+    messages.add_message(request, level, html)
     return redirect(get_referring_page(request))
 
 
@@ -81,7 +82,9 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
                 if note.author != request.user.get_username():
                     return _("Not sent. Open the letter to read a note by %(author)s.") % {"author": note.author}, True
             response = services.recover(dead_letter_id=letter.pk, user=request.user, row_version=row_version)
-            return (_("Recovery started."), False) if response.is_sent else (describe_recovery(response), True)
+            if response.is_sent:
+                return _("Recovery started."), False
+            return describe_recovery(response), True
         changed = services.change_letter(
             dead_letter_id=letter.pk, user=request.user, action=action.name, row_version=row_version
         )
@@ -93,8 +96,9 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter:
+    _path, _separator, query = get_referring_page(request).partition("?")
     try:
-        return LetterFilter.parse(QueryDict(get_referring_page(request).partition("?")[2]))
+        return LetterFilter.parse(QueryDict(query))
     except ValidationError:
         return LetterFilter()
 

@@ -36,7 +36,8 @@ class SavedViewForm(ActionForm):
             self.fields["is_shared"].widget = forms.HiddenInput()
 
     def add_service_error(self, error: ValidationError) -> None:
-        self.add_error("name" if getattr(error, "code", "") == "invalid_view" else "query", error.messages)
+        field = "name" if getattr(error, "code", "") == "invalid_view" else "query"
+        self.add_error(field, error.messages)
 
 
 def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, Any]:
@@ -52,7 +53,8 @@ def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, 
     saved = saved_views.list_views(request.user)
     current = next((view for view in saved if view.filters and view.filters.terms == filters.terms), None)
     form = None
-    if current is None and all(view_filter.terms != filters.terms for _label, view_filter in built_in):
+    is_built_in = any(view_filter.terms == filters.terms for _label, view_filter in built_in)
+    if current is None and not is_built_in:
         form = SavedViewForm(request, initial={"query": filters.query(size="")})
         form.fields["query"].widget = forms.HiddenInput()
     return {"built_in_views": built_in, "saved_views": saved, "current_view": current, "view_form": form}

@@ -48,16 +48,22 @@ class SubjectRuleForm(ActionForm):
     def __init__(self, data: Any, *, letter: DeadLetter, user: Any) -> None:
         super().__init__(data)
         self.values = subject_fields.list_fields(read_document(mask_letter(letter)))
+
+        source = letter.source_table
+        message_type = letter.message_type
         self.scopes: dict[str, dict[str, str]] = {}
-        source, name = letter.source_table, letter.message_type
         labels: dict[str, Any] = {}
-        if name and len(glob.escape(name)) <= MAX_PATTERN_LENGTH and mask_text(name) == name:
-            self.scopes["type"] = {"source": source, "message_type": glob.escape(name)}
-            labels["type"] = _("Letters of %(name)s") % {"name": escape_controls(name)}
+        # A rule stores the message type as a glob pattern. Offer it only if it fits and contains no secret.
+        pattern = glob.escape(message_type or "")
+        if message_type and len(pattern) <= MAX_PATTERN_LENGTH and mask_text(message_type) == message_type:
+            self.scopes["type"] = {"source": source, "message_type": pattern}
+            labels["type"] = _("Letters of %(name)s") % {"name": escape_controls(message_type)}
         self.scopes["source"] = {"source": source}
         labels["source"] = _("All letters from %(source)s") % {"source": display_name(source_label(source))}
         if get_allowed_sources(user, permissions.ADD_SUBJECT_RULE).is_all:
-            self.scopes["all"], labels["all"] = {}, _("All letters from every source")
+            self.scopes["all"] = {}
+            labels["all"] = _("All letters from every source")
+
         self.initial["scope"] = next(iter(labels))
         fields: Any = self.fields
         fields["scope"].choices = labels
@@ -73,7 +79,8 @@ class SubjectRuleForm(ActionForm):
     def clean(self) -> None:
         if not self.errors:
             values = dict(self.cleaned_data)
-            self.rule = SubjectRule(**self.scopes[values.pop("scope")], **values)
+            scope = values.pop("scope")
+            self.rule = SubjectRule(**self.scopes[scope], **values)
             try:
                 self.rule.full_clean()
             except ValidationError as error:
@@ -88,7 +95,8 @@ def create(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     letter = get_object_or_404(with_contents(DeadLetter.objects.all()), pk=dead_letter_id)
     log.authorize(request.user, permissions.ADD_SUBJECT_RULE, sources=[letter.source_table])
     is_post = request.method == "POST"
-    form = SubjectRuleForm(request.POST if is_post else request.GET or None, letter=letter, user=request.user)
+    data = request.POST if is_post else (request.GET or None)
+    form = SubjectRuleForm(data, letter=letter, user=request.user)
     if is_post and "preview" not in request.POST and form.is_valid():
         try:
             subject_rules.create_rule(form.rule, user=request.user)
