@@ -20,7 +20,11 @@ from deadletters.web.common.decorators import require_permission
 
 
 class AuditFilterForm(FilterForm):
-    """The filter bar. Target IDs arrive through links from other pages, so their fields are hidden."""
+    """The filter bar of the audit log.
+
+    The filters for one letter, group, run or message are set by links from other pages, so their fields are hidden,
+    like the pagination fields `size` and `after`.
+    """
 
     def __init__(self, params: QueryDict, user: Any) -> None:
         super().__init__(AuditFilter, params)
@@ -33,6 +37,7 @@ class AuditFilterForm(FilterForm):
         for name in ("since", "until"):
             self.fields[name].help_text = ""  # The page shows one hint for both.
 
+        # Offer the actions that occur in the log, and the requested action even if it has no entries.
         codes = {*queries.get_distinct_values("action", user=user), params.get("action", "")}
         codes.discard("")
         choices = [(code, get_action_label(code)) for code in sorted(codes, key=get_action_label)]

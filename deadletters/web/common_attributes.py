@@ -1,4 +1,7 @@
-"""The attributes that the letters of a group or filter have in common."""
+"""The page that shows what the letters matching a filter have in common, such as a payload field or a build.
+
+`deadletters.reports.common_attributes` computes the report by comparing those letters with other letters.
+"""
 
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse

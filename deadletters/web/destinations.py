@@ -1,4 +1,7 @@
-"""Choose where a letter, or each letter of a run, is sent."""
+"""The pages on which an operator chooses the destination of a recovery: the queue to which a letter is sent.
+
+The choice applies to one letter, or to all letters of a recovery run. Both pages use the same form and template.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -31,13 +34,17 @@ from queues.masking.text import mask_text
 
 
 class DestinationForm(VersionedActionForm):
-    """The service checks `destination`, so the choices only fill the menu."""
+    """Chooses a destination from `queues`. An empty value selects the default destination.
+
+    The choices only fill the menu. The service that saves the destination validates it.
+    """
 
     destination = forms.CharField(label=_("Destination"), required=False, strip=False, widget=forms.Select)
     reason = ReasonField()
 
     def __init__(self, *args: Any, queues: Sequence[str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        # Leave out the names that contain a secret, which pages must not show.
         choices = [(name, name) for name in queues if name == mask_text(name)]
         self.fields["destination"].widget.choices = [("", _("Default")), *choices]
 
@@ -46,6 +53,7 @@ class DestinationForm(VersionedActionForm):
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params("destination")
 def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Show or save the form that chooses the queue to which one letter is sent."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"], with_payload=False)
     route = (letter.origin or {}).get("route", {})
     save = partial(choose_destination, dead_letter_id=letter.pk)
@@ -56,6 +64,7 @@ def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpRespons
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params("destination")
 def choose_for_run(request: HttpRequest, run_id: UUID) -> HttpResponse:
+    """Show or save the form that chooses the queue to which all letters of a run are sent."""
     run = get_object_or_404(RecoveryRun, pk=run_id)
     authorize(request.user, permissions.EDIT_PAYLOAD, sources=run.sources)
     save = partial(set_destination, run_id=run_id)
@@ -65,6 +74,15 @@ def choose_for_run(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def _handle_form(
     request: HttpRequest, target: DeadLetter | RecoveryRun, source: str, chosen: str, save: Callable[..., None]
 ) -> HttpResponse:
+    """Show the destination form, or save a valid submission and redirect to `target`.
+
+    Args:
+        request: Its `destination` query parameter, if any, is preselected instead of `chosen`.
+        target: The letter or run whose destination is chosen.
+        source: The source whose queues the menu offers.
+        chosen: The destination that an operator chose earlier, or "".
+        save: The service that saves the choice. It is called with `user` and the form's cleaned data.
+    """
     preselected = request.GET.get("destination", chosen)
     queues = list_known_queues(source, preselected)
     initial = {"row_version": target.row_version, "destination": preselected}

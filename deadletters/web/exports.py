@@ -79,7 +79,7 @@ def affected_subjects(request: HttpRequest) -> HttpResponseBase:
 @require_safe
 @allow_params()
 def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
-    """Download one letter as masked JSON."""
+    """Download one letter as JSON, with its secrets masked."""
     try:
         text = letters.export_letter(dead_letter_id=dead_letter_id, user=request.user)
     except DeadLetter.DoesNotExist:
@@ -90,13 +90,16 @@ def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
 @require_permission(permissions.REVEAL)
 @require_POST
 def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
-    """Download an unmasked payload. Without a reason, show the letter again with status 422."""
+    """Download a letter's payload with its secrets unmasked.
+
+    The user must give a reason for the audit log. Without one, the letter's page is shown again with status 422.
+    """
     dead_letter = get_letter_or_404(dead_letter_id, lock=True)
     form = DownloadForm(request.POST)
     if not form.is_valid():
         return render_letter(request, dead_letter, status=form.status_code, download_form=form)
     stored = letters.export_payload(dead_letter_id=dead_letter.pk, user=request.user, **form.cleaned_data)
-    # Bytes stored as received can be anything. Only a payload rendered by PostgreSQL is known to be JSON.
+    # `is_exact` means the bytes as they were received, in any format. Otherwise PostgreSQL has rendered them as JSON.
     content_type, extension = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
     response = StreamingHttpResponse(stream_with_timeout(stored.iter_bytes()), content_type=content_type)
     response["Content-Length"] = str(stored.size)

@@ -24,9 +24,10 @@ def healthz(_request: HttpRequest) -> JsonResponse:
 @transaction.non_atomic_requests
 @require_safe
 def readyz(_request: HttpRequest) -> JsonResponse:
-    """Return 200 if the database is reachable and matches the code. Otherwise return 503.
+    """Return 200 if the database is reachable and its schema matches the code. Otherwise return 503.
 
-    `missing` names the problem: "database", "migrations" or "definitions" (SQL functions, views and triggers).
+    In a 503 response, the JSON key `missing` names the problem: "database", "migrations" or "definitions" (SQL
+    functions, views and triggers).
     """
     try:
         executor = MigrationExecutor(connection)

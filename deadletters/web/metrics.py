@@ -24,7 +24,7 @@ def metrics(request: HttpRequest) -> HttpResponse:
     token = conf().metrics_token
     has_token = token and constant_time_compare(request.headers.get("Authorization", ""), f"Bearer {token}")
     if has_token:
-        request.META[SENDER] = "metrics"
+        request.META[SENDER] = "metrics"  # Identifies the client to the stand-alone web server.
     elif not request.user.has_perm(permissions.VIEW):
         return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})
     with statement_timeout(conf().page_timeout_seconds):

@@ -1,4 +1,8 @@
-"""The overview page. Each section is loaded and refreshed separately, so a slow query affects only its own section."""
+"""The overview page, which is the dashboard's home page.
+
+The page consists of the sections in `SECTIONS`. Each is loaded and refreshed separately, so a slow query affects only
+its own section. The `overview` view renders the whole page, and the `section` view loads or refreshes one section.
+"""
 
 from collections.abc import Callable
 from datetime import datetime
@@ -35,7 +39,10 @@ from queues.maintenance import stats
 
 
 class SectionDefinition(NamedTuple):
-    """A section's title, and the function that loads its data from the request, the time and the source."""
+    """The title of an overview section, and the function that loads its data.
+
+    `load` takes the request, the current time, and the source that the page is filtered by (None for all sources).
+    """
 
     title: str
     load: Callable[[HttpRequest, datetime, str | None], Any]
@@ -56,10 +63,15 @@ def _load_recovered(request: HttpRequest, now: datetime, source: str | None) -> 
 
 
 def _wants_all_groups(request: HttpRequest) -> bool:
+    """Return True if the URL has `?groups=all`, which raises the limits of the "groups" and "recovered" sections."""
     return bool(request.GET.get("groups"))
 
 
 def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> dict[str, Any]:
+    """Return the changes and other users' actions since the user's previous visit, or {} on a first visit.
+
+    The actions are left out if the page is filtered by source.
+    """
     since = visits.get_previous_visit(request.session)
     if since is None:
         return {}
@@ -68,15 +80,17 @@ def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> 
 
 
 def _load_retrying(_request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
+    """Return the failing messages of the built-in queues, and the outbox destinations that are unreachable."""
     queues = [queue for queue in SOURCES if source in (None, queue)]
     return {
         "retrying": lanes.get_retrying(queues, now=now, limit=queries.TOP_RETRYING),
-        # Their messages are tried again too, but use no attempts.
+        # Messages for an unreachable destination are retried too, but without using up their attempts.
         "unreachable": streams.get_unreachable_destinations() if OUTBOX in queues else [],
     }
 
 
 def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
+    """Return a row for each built-in queue that the page shows, with its depth and the users who paused it."""
     depths = stats.get_depths()
     pauses_by_queue = pauses.summarize(now).by_source
     return [
@@ -93,6 +107,7 @@ def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> An
 
 
 def _load_setup(request: HttpRequest, now: datetime, _source: str | None) -> dict[str, Any]:
+    """Return the progress of the "First steps" checklist, and the permissions that its links need."""
     return {
         "setup": get_setup(now),
         "can_add_source": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
@@ -128,7 +143,10 @@ INLINE_SECTIONS = ("setup", "summary", "retrying", "failures", "groups", "recove
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
 LETTER_SECTIONS = ("failures", "groups", "recovered", "activity", "subjects")
-"""The sections that change only with letters, actions and the clock. The others also follow workers and queues."""
+"""The sections that depend only on letters, audited actions and the time, so a poll can skip them while unchanged.
+
+The other sections also depend on workers or queues, and are rendered for every poll.
+"""
 
 _allow_filters = allow_params(
     trend=one_of(span.name for span in trends.SPANS), groups=one_of(["all"]), source=check_source_param
@@ -139,16 +157,17 @@ _allow_filters = allow_params(
 @require_safe
 @_allow_filters
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show the overview, with the first steps while they are useful, and record the visit."""
+    """Show the overview, and record the user's visit for the section "Since your last visit"."""
     visits.record_visit(request.session)
     previous_visit = visits.get_previous_visit(request.session)
     now = timezone.now()
     filters = get_source_filter(request)
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
-    is_empty = has_letters.value is False
+    is_empty = has_letters.value is False  # The value is None if the query has failed.
     inline = ("setup", "summary", "retrying") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
     setup_data = sections["setup"]["result"].value
+    # Show the unfinished "First steps" checklist. Once there are letters, only a user who can add alert rules sees it.
     has_steps = setup_data and setup_data["setup"].is_unfinished and (is_empty or setup_data["can_add_rule"])
     context = {
         "sections": sections,
@@ -168,7 +187,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @_allow_filters
 @skip_unchanged(lambda _request, name: get_letters_state() if name in LETTER_SECTIONS else None)
 def section(request: HttpRequest, name: str) -> HttpResponse:
-    """Show one section: as a fragment for htmx, otherwise as a page."""
+    """Show one section of the overview: as a fragment for htmx, otherwise as a page of its own."""
     now = timezone.now()
     template = "_section.html" if wants_fragment(request) else "section.html"
     context = {
@@ -183,13 +202,14 @@ def section(request: HttpRequest, name: str) -> HttpResponse:
 @require_safe
 @allow_params()
 def health_notice(request: HttpRequest) -> HttpResponse:
-    """Refresh the notice about overdue work, which is part of every page."""
+    """Return the banner about overdue periodic jobs and paused recovery, which every page refreshes with htmx."""
     if not wants_fragment(request):
         return redirect("deadletters:overview")
     return render(request, "deadletters/components/health.html")
 
 
 def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:
+    """Return the template context of a section. Without `load`, `result` is None and no data is loaded."""
     definition = SECTIONS[name]
     source = get_source_filter(request).source_table
     return {

@@ -1,4 +1,8 @@
-"""The Policies page: the list of recovery policies, and the pages that change it."""
+"""The pages that list, add, edit, reorder and delete recovery policies.
+
+A policy decides which letters are recovered automatically. Order matters, because the first matching policy applies. A
+change can cancel recoveries that are still queued, so the services return a `Cancellation` for the views to report.
+"""
 
 from collections.abc import Sequence
 from copy import copy
@@ -34,7 +38,11 @@ require_form_methods = require_http_methods(["GET", "HEAD", "POST"])
 
 
 class MoveForm(forms.Form):
-    """`seen` has the IDs of the policies, in the order in which the page showed them."""
+    """Moves a policy up or down the list.
+
+    `seen` holds the policy IDs in the order in which the page showed them, such as "3 1 2". The service uses it to move
+    the policy past the neighbour that the user saw, even if the order has changed since.
+    """
 
     direction = forms.ChoiceField(choices=[("up", "up"), ("down", "down")])
     seen = forms.RegexField(r"\A([0-9]{1,19}( [0-9]{1,19})*)?\Z", required=False)
@@ -58,6 +66,10 @@ def policy_list(request: HttpRequest) -> HttpResponse:
 
 
 def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str, Any]]:
+    """Return the template context of each policy's row in the list.
+
+    `hidden_by` is set for a policy that can never apply, and lists the earlier policies that match its letters first.
+    """
     hidden_by = load_section("hidden policies", lambda: order.find_hidden(policies)).value or {}
     policy_ids = [policy.pk for policy in policies]
     activities = load_section("policy activity", lambda: activity.get_activity(policy_ids)).value or {}
@@ -86,7 +98,11 @@ def _build_rows(user: Any, policies: Sequence[RecoveryPolicy]) -> list[dict[str,
 @require_form_methods
 @allow_params("group", "source", "type")
 def add(request: HttpRequest) -> HttpResponse:
-    """Add a policy. The `group`, `source` and `type` parameters fill in the form from the group's newest letter."""
+    """Add a policy.
+
+    With the `group` query parameter, the form is prefilled to match failures like the group's newest letter. `source`
+    and `type` narrow the choice of that letter. If such a policy exists already, the view redirects to it.
+    """
     services.authorize(request.user, ADD_POLICY)
     if request.method == "POST" or "group" not in request.GET:
         return _edit(request, None, RecoveryPolicy())
@@ -98,6 +114,7 @@ def add(request: HttpRequest) -> HttpResponse:
 
     policy = RecoveryPolicy(**selectors)
     cause = selectors.pop("cause")
+    # An empty cause stands for `ORDINARY_CAUSES`, so a policy that names one of those is a duplicate too.
     causes = [cause] if cause else ["", *ORDINARY_CAUSES]
     existing = RecoveryPolicy.objects.filter(**selectors, cause__in=causes)
     if existing:
@@ -117,9 +134,14 @@ def edit(request: HttpRequest, policy_id: int) -> HttpResponse:
 
 
 def _edit(request: HttpRequest, before: RecoveryPolicy | None, policy: RecoveryPolicy) -> HttpResponse:
+    """Show the policy form, or save a valid submission and redirect to the list.
+
+    `policy` is the instance that the form changes. `before` is the unchanged policy, or None if the policy is new.
+    """
     form = PolicyForm(request.POST if request.method == "POST" else None, instance=policy)
     permission = CHANGE_POLICY if before else ADD_POLICY
     allowed = get_allowed_sources(request.user, permission, RECOVER)
+    # Offer only the sources that the user's permissions cover. The empty choice stands for every source.
     widget = form.fields["source"].widget
     widget.choices = [(name, label) for name, label in widget.choices if allowed.covers([name] if name else None)]
     if form.is_bound and not form.errors:
@@ -140,8 +162,9 @@ def _edit(request: HttpRequest, before: RecoveryPolicy | None, policy: RecoveryP
 @require_permission(CHANGE_POLICY)
 @require_POST
 def move(request: HttpRequest, policy_id: int) -> HttpResponse:
+    """Move a policy up or down, and redirect to the list. Show a warning if nothing was moved."""
     form = MoveForm(request.POST)
-    cancellation = None
+    cancellation = None  # Stays None unless the policy is moved.
     if form.is_valid():
         is_up = form.cleaned_data["direction"] == "up"
         seen_ids = [int(pk) for pk in form.cleaned_data["seen"].split()]

@@ -1,4 +1,8 @@
-"""The search box in the header, which combines the searches for subjects, letters and queued messages."""
+"""The search box in the header, which searches subjects, letters and queued messages at once.
+
+If the search has an obvious destination, such as the only matching letter, it redirects there. Otherwise it shows a
+results page with up to `MAX_ROWS` results of each kind.
+"""
 
 import re
 from collections.abc import Sequence
@@ -39,7 +43,11 @@ MAX_ROWS = 10
 @require_safe
 @allow_params("q")
 def search(request: HttpRequest) -> HttpResponse:
-    """Find subjects, letters and queued messages. A single match, or error text alone, leads to its own page."""
+    """Search subjects, letters and queued messages for the query parameter `q`.
+
+    The view redirects to a subject, letter or message if that is the only result, and to the letter list if the text
+    matches only letters. A subject's type and ID, such as "order 42", open that subject whatever else matches.
+    """
     text = request.GET.get("q", "").strip()
     try:
         filters = LetterFilter.parse({"q": text[:MAX_TEXT]})  # The beginning of a pasted error is enough to find it.
@@ -57,7 +65,10 @@ def search(request: HttpRequest) -> HttpResponse:
 def _search_letters_and_messages(
     request: HttpRequest, text: str, filters: LetterFilter, subjects: CursorPage[SubjectRow]
 ) -> HttpResponse:
-    """Search the letters and the queued messages too, and show all results or open the only one."""
+    """Search the letters and queued messages, and then show all results or redirect to the only one.
+
+    `filters` is the parsed form of `text`, and `subjects` has the results of the subject search.
+    """
     now = timezone.now()
     queued = load_section("queued messages", partial(find_messages, filters.q, MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
@@ -104,7 +115,10 @@ def _search_letters_and_messages(
 
 
 def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> SubjectRow | None:
-    """Return the one subject that a type and an ID name, even if errors quote them or longer IDs start with them."""
+    """Return the subject that `text` names by both type and ID, such as "order 42", or None if it is not unique.
+
+    A bare ID such as "42" or "#42" also gives None, because the user may be looking for something else.
+    """
     exact_matches = [subject for subject in subjects if subject.is_exact]
     if len(exact_matches) != 1:
         return None
@@ -114,13 +128,17 @@ def _find_subject_by_type_and_id(text: str, subjects: Sequence[SubjectRow]) -> S
 
 
 def _exclude_recoveries(pages: Sequence[MessagePage], rows: Sequence[LetterRow]) -> list[QueuedMessage]:
-    """Leave out the recoveries of the letters that were found, which are no second result."""
+    """Return the queued messages in `pages`, except those that are recoveries of the letters in `rows`.
+
+    A letter and the message that recovers it count as one search result.
+    """
     letter_ids = {row.letter.pk for row in rows}
     return [message for page in pages for message in page.rows if message.dead_letter_id not in letter_ids]
 
 
 def _get_payload_search_term(text: str) -> str:
-    """Return what a payload would have: the ID in a text such as "order 1042" or "#1042", or else the whole text."""
+    """Return the text to search payloads for: "1042" for "order 1042" or "#1042", otherwise the whole text."""
+    # An optional subject type ("order " or "order:"), an optional "#", and an ID that contains a digit.
     match = re.fullmatch(r"(?:[^\W\d]+[ :] ?)?#?([^\s:]*\d[^\s:]*)", text)
     return match[1] if match else text
 
@@ -132,7 +150,11 @@ def _choose_only_result(
     has_letters: bool,
     letters_url: str | None,
 ) -> str | None:
-    """Return the page of the results if they are all letters, or one subject or message. Otherwise return None."""
+    """Return the URL to which the search should redirect, or None if it should show the results page.
+
+    If only letters match, the result is `letters_url`. If the only match is a queued message, or a subject that was
+    found by its whole ID, the result is the URL of that message or subject.
+    """
     if has_letters:
         return None if subjects or messages else letters_url
     if len(subjects) + len(messages) != 1:

@@ -1,7 +1,10 @@
-"""The Sources page, and the page of a remote source.
+"""The Sources page, and the pages that manage a remote source.
 
-A new token appears only in the response to the POST that issued it. A redirect would have to store it somewhere. If
-the browser repeats that request, the answer is 409 and no token is issued.
+A remote source is a service that reports its failures over HTTP, and authenticates with a token.
+
+A new token is shown only once, in the response to the POST that issued it. These views do not redirect after such a
+POST, because the token would have to be stored for the next request. If the browser repeats the POST, the response has
+status 409 and no token is issued.
 """
 
 from http import HTTPStatus
@@ -35,6 +38,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
 from queues.store.controls import database_now
 
+# The set-up instructions on a remote source's page.
 INSTALL_COMMAND = 'pip install "git+REPOSITORY_URL#subdirectory=deadletters/client"'
 ENVIRONMENT = (
     "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}\n"
@@ -51,6 +55,11 @@ class AddSourceForm(ActionForm):
 
 
 class RotateForm(ActionForm):
+    """Replaces a source's token with a new one.
+
+    `newest_token_id` identifies the newest token when the page was loaded, so that a repeated submission is detected.
+    """
+
     newest_token_id = forms.IntegerField(widget=forms.HiddenInput)
     grace_hours = forms.IntegerField(
         label=gettext_lazy("Hours until the current token expires"),
@@ -78,7 +87,7 @@ class RemoveForm(ActionForm):
 @require_safe
 @allow_params("worker")
 def source_list(request: HttpRequest) -> HttpResponse:
-    """Show each source's state, workers and last error. `worker` finds workers by name, queue or build."""
+    """Show each source's state, workers and last error. The `worker` parameter searches by name, queue or build."""
     return _render_list(request, AddSourceForm())
 
 
@@ -86,7 +95,7 @@ def source_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 @allow_params()
 def detail(request: HttpRequest, source_name: str) -> HttpResponse:
-    """Show a remote source with its set-up and tokens, or only its state when htmx polls."""
+    """Show a remote source with its set-up instructions and tokens. An htmx poll gets only the source's status."""
     return _render_detail(request, source_name)
 
 
@@ -94,7 +103,7 @@ def detail(request: HttpRequest, source_name: str) -> HttpResponse:
 @require_permission(permissions.ADD_SOURCE)
 @require_POST
 def add(request: HttpRequest) -> HttpResponse:
-    """Add a source and show its token. Answers 409 with the source's page if it exists."""
+    """Add a remote source and show its token. If the name is taken, show the existing source with status 409."""
     form = AddSourceForm(request.POST)
     if form.is_valid():
         name = form.cleaned_data["name"]
@@ -113,7 +122,7 @@ def add(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.CHANGE_SOURCE)
 @require_POST
 def rotate(request: HttpRequest, source_name: str) -> HttpResponse:
-    """Issue and show a new token. Answers 409 if one has been issued since the form was loaded."""
+    """Issue and show a new token. Return 409 if another token has been issued since the form was loaded."""
     form = RotateForm(request.POST)
     if not form.is_valid():
         return _render_detail(request, source_name, form.status_code, rotate_form=form)
@@ -130,7 +139,7 @@ def rotate(request: HttpRequest, source_name: str) -> HttpResponse:
 @require_permission(permissions.CHANGE_SOURCE)
 @require_POST
 def revoke(request: HttpRequest, source_name: str) -> HttpResponse:
-    """End a token at once. Answers 409 if it has already ended."""
+    """Revoke a token, and optionally hold the source's letters. Return 409 if the token is no longer valid."""
     form = RevokeForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The token ID is invalid. Nothing was changed."))
@@ -181,6 +190,7 @@ def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
 
 @sensitive_variables()
 def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPStatus.OK, **extra: Any) -> HttpResponse:
+    """Render a remote source's page. `extra` adds to the context, for example a new `token` or a rejected form."""
     remote = get_object_or_404(RemoteSource, name=name)
     now = database_now()
     url = _get_client_url(request)
@@ -204,12 +214,15 @@ def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPSta
 
 
 def _get_client_url(request: HttpRequest) -> str:
-    """Return the value of DEADLETTERS_URL for a worker, or "" if the project has not installed the API's URLs."""
+    """Return the URL that a remote worker should use as DEADLETTERS_URL.
+
+    The result is "" if the project has not installed the API's URLs under a path that ends in /api/v1/.
+    """
     try:
         path = reverse("deadletters_api:schema").removesuffix("schema/")
     except NoReverseMatch:
         return ""
-    if not path.endswith("/api/v1/"):  # The client adds this to any other URL.
+    if not path.endswith("/api/v1/"):  # The client always calls the API under this path.
         return ""
     path = path.removesuffix("api/v1/")
     return f"{conf().base_url.rstrip('/')}{path}" if conf().base_url else request.build_absolute_uri(path)

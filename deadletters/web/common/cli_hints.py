@@ -1,4 +1,7 @@
-"""Command-line equivalents of the actions on a page, for copying into a shell or a runbook."""
+"""Command-line equivalents of the actions on a page, for copying into a shell or a runbook.
+
+`build_command` formats one command. Each `for_*` function returns the commands for one kind of page.
+"""
 
 import shlex
 from collections.abc import Sequence
@@ -36,7 +39,7 @@ def build_command(subcommand: str, *args: object, filters: ListFilter | None = N
     Args:
         subcommand: For example "recover" or "runs stop".
         args: Positional arguments.
-        filters: Converted to options. With an empty filter, "recover" and "purge" get `--everything`.
+        filters: Converted to options. "recover" and "purge" also get `--all`, or `--everything` if the filter is empty.
         options: Further options. True becomes a flag; None and False are omitted.
     """
     parts = [*PROGRAM, *subcommand.split(), *map(str, args)]
@@ -82,13 +85,25 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
 
 
 class ReplayHint(NamedTuple):
+    """A command that runs a letter's code on the developer's machine, from the files that the page downloads.
+
+    Attributes:
+        command: The shell-quoted command.
+        has_rollback: The command rolls back its database writes.
+        needs_payload: The command needs the download of the unmasked payload, as well as that of the letter.
+    """
+
     command: str
     has_rollback: bool
     needs_payload: bool
 
 
 def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
-    """Return the command that replays a letter's downloads, or None if there is no call that is safe to suggest."""
+    """Return the command that replays a letter, which means running its code locally to debug the failure.
+
+    The result is None unless the letter is from the inbox, a perspective or a Celery task. It is also None for a task
+    whose arguments cannot be read from a safe source.
+    """
     needs_payload = contents.payload.is_hidden
     if letter.source_table in (INBOX, PERSPECTIVES):
         return _build_replay_hint(letter, is_own=True, needs_payload=needs_payload, is_pickle=False)
@@ -100,7 +115,9 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
     content_type = properties.get("content_type") if properties else None
     is_pickle = may_be_pickle(content_type.value if content_type else None)
     if is_pickle:
-        # A reported pickle could hide any code, so its decoded view is replayed. Its source may have been remote.
+        # Loading a pickle can run any code, so suggest the raw payload only for this project's own tasks. Otherwise
+        # the replay uses the decoded arguments in the letter's download. A worker's report with unchecked arguments
+        # is not trusted either, because its source may have been a remote source when the report arrived.
         is_reported = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
         needs_payload = is_own and not is_reported
     if not needs_payload and read_arguments(contents.payload.value, "") is None:
@@ -109,6 +126,10 @@ def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
 
 
 def _build_replay_hint(letter: DeadLetter, *, is_own: bool, needs_payload: bool, is_pickle: bool) -> ReplayHint:
+    """Build the command that replays a letter.
+
+    It uses `manage.py` if the letter's code is in this Django project (`is_own`), and otherwise `deadletters.client`.
+    """
     arguments = ["replay", f"dead-letter-{letter.pk}.json"]
     if needs_payload:
         arguments.append(f"--payload=payload-{letter.pk}.bin")
@@ -119,7 +140,10 @@ def _build_replay_hint(letter: DeadLetter, *, is_own: bool, needs_payload: bool,
 
 
 def _is_own_task(letter: DeadLetter) -> bool:
-    """Return True for a task of this Django project. A broker's queue can also hold those of other services."""
+    """Return True if the letter's Celery task belongs to this Django project.
+
+    A broker's queue can also hold the tasks of other services, so a task from a broker must be registered here.
+    """
     connector = get_connectors().get(letter.source_table)
     if connector is None or not connector.kind.is_trusted or letter.has_remote_source():
         return False
@@ -127,7 +151,7 @@ def _is_own_task(letter: DeadLetter) -> bool:
 
 
 def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:
-    """Return the commands that list, recover and purge the matching letters, as far as the user has permission."""
+    """Return the command that lists the matching letters, and those that recover and purge them if the user may."""
     commands = [build_command("list", filters=filters)]
     if request.user.has_perm(permissions.RECOVER):
         commands.append(build_command("recover", filters=filters))
@@ -137,7 +161,7 @@ def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:
 
 
 def for_group(request: HttpRequest, row: GroupRow, source: str = "") -> Sequence[str]:
-    """Return the commands for a group, and for its letters from one source or from all."""
+    """Return the commands for a group and its letters. A non-empty `source` selects only that source's letters."""
     group = row.group
     commands = list(for_list(request, LetterFilter(group=str(group.group_id), source=source)))
     if get_allowed_sources(request.user, permissions.TRIAGE).covers(row.all_sources.sources):

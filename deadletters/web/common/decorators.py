@@ -1,4 +1,7 @@
-"""The decorators that guard every dashboard view."""
+"""The decorators that guard every dashboard view.
+
+Most views need only `require_permission`. It applies `dashboard_page` and the CSRF check itself.
+"""
 
 from collections.abc import Callable
 from functools import wraps
@@ -47,7 +50,7 @@ CONTENT_SECURITY_POLICY = (
 def dashboard_page(view: View[P]) -> View[P]:
     """Set `request.htmx` and send a Content Security Policy, so that a host project needs no extra middleware.
 
-    Django's and django-csp's middleware both keep a header that is already set.
+    If the host project has Django's or django-csp's CSP middleware, that middleware leaves this header unchanged.
     """
 
     @wraps(view)
@@ -64,11 +67,11 @@ def dashboard_page(view: View[P]) -> View[P]:
 
 
 def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
-    """Restrict a view to signed-in users who have at least one of the permissions, and may view letters.
+    """Restrict a view to signed-in users who have the view permission and at least one of `permissions`.
 
-    The view runs in one transaction, with the PAGE_TIMEOUT_SECONDS statement timeout and in the viewer's time zone.
-    Its response is never cached. The 403, 404, 405 and 503 pages are rendered here, so they do not depend on the
-    host project's error handlers.
+    The view runs in one transaction, with the PAGE_TIMEOUT_SECONDS statement timeout and in the viewer's time zone. Its
+    response is never cached. The 403, 404, 405 and 503 pages are rendered here, so they do not depend on the host
+    project's error handlers.
     """
 
     def decorator(view: View[P]) -> View[P]:
@@ -107,9 +110,10 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
 
 
 def _require_readable_body(view: View[P]) -> View[P]:
-    """Refuse a POST whose body cannot be read, and then check its CSRF token.
+    """Reject a POST whose body cannot be read, and only then check the CSRF token.
 
-    The check moves here from CsrfViewMiddleware, which would parse a multipart body before it could be checked.
+    `CsrfViewMiddleware` would parse a multipart body before `check_body` could reject it. The wrapper is therefore
+    exempt from that middleware, and applies `csrf_protect` itself.
     """
     protected_view = csrf_protect(view)
 

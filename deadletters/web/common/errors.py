@@ -96,7 +96,7 @@ def server_error(request: HttpRequest) -> HttpResponse:
 
 
 def timed_out(request: HttpRequest) -> HttpResponse:
-    """Return 503 after a statement timeout has rolled back the request's transaction."""
+    """Return 503 for a request whose transaction was rolled back by a statement timeout."""
     if request.method == "POST":
         message = _("The database took too long to respond. Nothing was changed. Try again.")
         retry_url = ""

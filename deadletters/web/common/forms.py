@@ -1,4 +1,8 @@
-"""Base classes for action forms. Render them with `deadletters/components/form.html`."""
+"""Base classes for the forms of operator actions. Render them with `deadletters/components/form.html`.
+
+The target of an action can change between loading a page and submitting its form. Such a submission is a *conflict*:
+the form is shown again with status 409 and the user's input, so that the user can review the change and resubmit.
+"""
 
 from collections.abc import Mapping, Sequence
 from copy import copy
@@ -65,21 +69,32 @@ class ActionForm(forms.Form):
 
 
 class VersionedActionForm(ActionForm):
-    """An action on one row. Pass `row_version` to the service, which raises `StaleChange` if it is outdated."""
+    """A form for an action on one database row, with optimistic locking.
+
+    Pass `row_version` to the service, which raises `StaleChange` if the row has changed since the page was loaded.
+    """
 
     row_version = forms.IntegerField(widget=forms.HiddenInput, min_value=0, max_value=2**31 - 1)
 
 
 class NoteCheckingForm(ActionForm):
-    """Rejects an action if a note is newer than the page. A request without `latest_note` is not checked."""
+    """A form that rejects an action if a note was added after the page was loaded, so that the user reads it first.
+
+    `latest_note` is the ID of the newest note that the page showed, or 0 if there was none. Call `set_notes` before
+    rendering or validating the form. A request without `latest_note` is not checked.
+    """
 
     latest_note = forms.IntegerField(widget=forms.HiddenInput, required=False)
 
     def set_notes(self, notes: Sequence[Note]) -> None:
+        """Record the ID of the newest of `notes`, to render in the form and to compare with a submission."""
         self.initial["latest_note"] = max((note.pk for note in notes), default=0)
 
     def is_valid_without_new_notes(self) -> bool:
-        """Validate the form, add a conflict if a note may be newer than the page, and return True if it is valid."""
+        """Return True if the form is valid and the user has seen the newest note.
+
+        Adds a conflict to the form's errors if there is a newer note, or if the current notes could not be loaded.
+        """
         self.is_valid()
         seen = self.cleaned_data.get("latest_note")
         latest = self.initial["latest_note"]
@@ -88,14 +103,17 @@ class NoteCheckingForm(ActionForm):
         if latest == NOTES_NOT_LOADED:
             message = _("The check for new notes failed. Nothing was sent. Reload the page, or confirm again anyway.")
             self.add_conflict(message=str(message), latest_note=latest)
-        elif max(seen, 0) < latest:  # A page whose notes did not load has shown no notes.
+        elif max(seen, 0) < latest:  # `max` treats `NOTES_NOT_LOADED` as a page that showed no notes.
             message = _("A note was added after you loaded the page. Nothing was sent. Read the note and try again.")
             self.add_conflict(message=str(message), latest_note=latest)
         return not self.errors
 
 
 class SeenField(forms.CharField):
-    """The values that a page showed, as masked text by label. They explain a conflict, but never decide one."""
+    """A hidden field that records the values that a page showed, as a URL-encoded mapping of labels to masked text.
+
+    After a conflict, `compare` uses the mapping to tell the user what changed. The field does not detect the conflict.
+    """
 
     widget = forms.HiddenInput
 
@@ -107,7 +125,7 @@ class SeenField(forms.CharField):
 
     @staticmethod
     def compare(submitted: str | None, current: Mapping[str, str]) -> list[FieldChange]:
-        """Return the current values that differ from the submitted ones."""
+        """Return a `FieldChange` for each label whose `current` value differs from its `submitted` value."""
         seen = dict(parse_qsl(submitted or "", keep_blank_values=True))
         return [
             FieldChange(label, seen[label], value)

@@ -64,9 +64,9 @@ PAGE_URL_NAMES = {
     "source_detail",
     "saved_view_detail",
 }
-"""URLs that render a full page and so can be redirect targets. The others are actions, fragments and downloads."""
+"""Names of the URLs that render a full page and can be redirect targets, unlike actions, fragments and downloads."""
 
-_timezone_names = cache(available_timezones)  # the function scans the file system
+_timezone_names = cache(available_timezones)  # Cached because each call scans the file system.
 
 
 def wants_fragment(request: HttpRequest) -> bool:
@@ -76,7 +76,7 @@ def wants_fragment(request: HttpRequest) -> bool:
 
 
 def get_login_url() -> str:
-    """Return LOGIN_URL, or the admin's login page if the project has neither set nor routed a login page."""
+    """Return LOGIN_URL, or the admin's login page if LOGIN_URL is Django's default and no view serves that path."""
     if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_reachable(global_settings.LOGIN_URL):
         with suppress(NoReverseMatch):
             return reverse("admin:login")
@@ -93,7 +93,11 @@ def get_viewer_timezone(request: HttpRequest) -> tzinfo:
 
 
 def get_referring_page(request: HttpRequest, default: str = "deadletters:overview") -> str:
-    """Return the URL of the page that sent the request, or `default` if that is an action or on another site."""
+    """Return the path and query string of the page that sent the request, as a safe redirect target.
+
+    Falls back to `default`, a URL or URL name, if the referrer is missing, is on another site, or is a dashboard URL
+    that does not render a full page.
+    """
     url = request.headers.get("HX-Current-URL") or request.headers.get("Referer") or ""
     if not url_has_allowed_host_and_scheme(url, {request.get_host()}):
         return resolve_url(default)
@@ -102,13 +106,13 @@ def get_referring_page(request: HttpRequest, default: str = "deadletters:overvie
     if match and match.url_name not in PAGE_URL_NAMES:
         return resolve_url(default)
     page = f"{parts.path}?{parts.query}" if parts.query else parts.path
-    # Without its host, a path such as //other.example/ names another site.
+    # Check again without the host, because a browser reads a path such as //other.example/ as another site.
     is_local = page.startswith("/") and url_has_allowed_host_and_scheme(page, allowed_hosts=None)
     return page if is_local else resolve_url(default)
 
 
 def get_list_url(filters: LetterFilter, **changes: str) -> str:
-    """Return the URL of the letter list for a filter. See `ListFilter.query()` for `changes`."""
+    """Return the URL of the letter list for a filter. `changes` override parameters, and an empty value removes one."""
     # Without a query string, the list would show only open letters.
     return f"{resolve_url('deadletters:letter_list')}?{filters.query(**changes) or 'status='}"
 
@@ -118,7 +122,8 @@ def get_parent_page(request: HttpRequest) -> str:
     for path in _iter_parent_paths(request.path):
         match = _resolve_dashboard_url(path)
         if match and match.url_name in PAGE_URL_NAMES:
-            # A detail page takes the same parameters as its actions. A list would read them as filters.
+            # Keep the query string only for a detail page, which takes the same parameters as its actions. A list
+            # page would read them as filters.
             is_detail = match.kwargs or match.url_name == "subject_detail"
             query = request.GET.urlencode() if is_detail else ""
             return f"{path}?{query}" if query else path
@@ -135,7 +140,10 @@ def _iter_parent_paths(path: str) -> Iterator[str]:
 
 
 def stream_with_timeout(chunks: Iterable[T]) -> Iterator[T]:
-    """Apply the page timeout to each chunk of a streaming response, which is produced after the view has returned."""
+    """Yield the chunks of a streaming response, producing each under the page's statement timeout.
+
+    Django reads the chunks after the view has returned, when the view's own timeout no longer applies.
+    """
     iterator = iter(chunks)
     while True:
         with statement_timeout(conf().page_timeout_seconds):
@@ -151,7 +159,10 @@ def _resolve_dashboard_url(path: str) -> ResolverMatch | None:
 
 
 def report_cancellation(request: HttpRequest, cancellation: Cancellation) -> None:
-    """Add a message that counts the withdrawn recoveries. It is a warning if any others may still run."""
+    """Tell the user how many queued recoveries an action has cancelled, if it affected any.
+
+    The message is a warning if some recoveries were not cancelled and may still run.
+    """
     if cancellation:
         level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.SUCCESS
         messages.add_message(request, level, cancellation.describe())

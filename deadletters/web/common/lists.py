@@ -15,9 +15,10 @@ from deadletters.web.common.http import wants_fragment
 
 
 def bind_filter_form(request: HttpRequest, filter_class: type[ListFilter], *hidden: str) -> dict[str, Any]:
-    """Return the context of a filter bar: `filter_form`, and either `filters` or `filter_error`.
+    """Parse the request's query string with `filter_class`, and return the template context of a filter bar.
 
-    The parameters named in `hidden` are kept when the form is submitted, but have no visible field.
+    The context has `filter_form`, and either the parsed `filters` or a `filter_error` message. The parameters named in
+    `hidden` are kept when the form is submitted, but have no visible field.
     """
     form = FilterForm(filter_class, request.GET)
     for name in ("size", "after", *hidden):

@@ -8,7 +8,10 @@ from deadletters.triage.letters.services.notes import clean_note
 
 
 class NoteForm(forms.Form):
-    """Validates a note by the rules of the services. They normalise the text, so the form leaves it unchanged."""
+    """Validates the text of a note with `clean_note`, the function that the note services use.
+
+    The services normalise the text when they save it, so the form returns it unchanged.
+    """
 
     # CharField would reject a NUL character, which the services accept.
     text = forms.Field(required=False)

@@ -17,7 +17,7 @@ Check = Callable[[str], str]
 """Takes a parameter's value and returns the problem with it, such as "must be a number", or "" if it is valid."""
 
 MAX_QUOTED_LENGTH = 40
-"""Characters of user input that an error message repeats."""
+"""The maximum number of characters of an unknown parameter's name that an error message quotes."""
 
 
 def allow_params(*names: str, **checks: Check) -> Callable[[View[P]], View[P]]:
@@ -61,13 +61,13 @@ def one_of(choices: Iterable[str]) -> Check:
 
 
 def check_timestamp(value: str) -> str:
-    """Accept an ISO 8601 timestamp with a UTC offset, or an empty value."""
+    """Return "" if `value` is empty or an ISO 8601 timestamp with a UTC offset. Otherwise return the problem."""
     if not value:
         return ""
     problem = _("must be a timestamp with a time zone, such as 2026-01-31T12:00:00+00:00")
     try:
         timestamp = datetime.fromisoformat(value)
-        timestamp.astimezone(UTC)  # overflows near the years 1 and 9999
+        timestamp.astimezone(UTC)  # Raises OverflowError near the years 1 and 9999.
     except (ValueError, OverflowError):
         return problem
     return "" if timestamp.tzinfo else problem

@@ -1,6 +1,8 @@
-"""Answer a poll without rendering its page, if nothing has changed.
+"""Skip rendering for a poll (a page's periodic htmx refresh) if the page's data has not changed.
 
-A poll sends the header X-Version, with the value of the last response that it showed. See `polling.js`.
+This works like an ETag. The response to a poll has the header X-Version, of the form "<digest>-<Unix time>".
+`polling.js` sends that value back with the next poll. If the digest is still current and the time is recent, the
+response is 204 and the view does not run.
 """
 
 import time
@@ -18,15 +20,16 @@ from deadletters.web.common.http import wants_fragment
 P = ParamSpec("P")
 
 MAX_AGE_SECONDS = 60
-"""A version expires, because charts, mutes and waits also change with the clock."""
+"""How long an X-Version value stays valid. Charts, mutes and waiting times change over time even if no data does."""
 
 
 def skip_unchanged(get_state: Callable[..., object]) -> Callable[[View[P]], View[P]]:
-    """Make a view answer a poll with 204 while its state is the same, for up to `MAX_AGE_SECONDS`.
+    """Make a view answer a poll with 204 while the result of `get_state` is unchanged, for up to `MAX_AGE_SECONDS`.
 
     Args:
-        get_state: Takes the view's arguments. Returns values that are cheap to read and change when the page does,
-            or None if there are no such values. It runs before the view, so the next poll finds a concurrent change.
+        get_state: Takes the view's arguments, and returns values that are cheap to read and change whenever the page
+            does. It can return None to make the view run. It is called before the view, so a change that happens during
+            rendering is detected by the next poll.
     """
 
     def decorator(view: View[P]) -> View[P]:

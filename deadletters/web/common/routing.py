@@ -1,4 +1,4 @@
-"""Find out which view a URL path reaches, the way a request for it would."""
+"""Resolve URL paths to views, allowing for the script prefix, language prefixes and Django's automatic redirects."""
 
 from contextlib import suppress
 from urllib.parse import unquote
@@ -16,9 +16,12 @@ def has_middleware(name: str) -> bool:
 
 
 def resolve_path(path: str) -> ResolverMatch | None:
-    """Resolve a path as `reverse()` returns it: quoted, and with the script prefix. Return None without a match."""
+    """Return the match for a URL path, or None if no view serves it.
+
+    `path` has the form that `reverse()` returns: percent-encoded, and with the script prefix.
+    """
     path_info = _get_path_info(path)
-    # The patterns of i18n_patterns() match only the active language.
+    # i18n_patterns() match only the active language, so also try the language that the path names.
     for language in (translation.get_language(), translation.get_language_from_path(path_info)):
         with translation.override(language), suppress(Resolver404):
             return resolve(path_info)
@@ -37,4 +40,5 @@ def is_reachable(path: str) -> bool:
 
 
 def _get_path_info(path: str) -> str:
+    """Decode a path and remove its script prefix, which gives the form that `resolve()` expects."""
     return "/" + unquote(path).removeprefix(get_script_prefix()).removeprefix("/")

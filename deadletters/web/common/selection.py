@@ -14,15 +14,15 @@ from deadletters.base.filters.selection import Letters, Matching
 from deadletters.triage.letters.queries.counts import count_letters
 
 # Values of the `scope` field.
-SELECTED = "selected"
-MATCHING = "matching"
-EVERYTHING = "everything"
+SELECTED = "selected"  # The letters whose IDs are in the `letter` field.
+MATCHING = "matching"  # The letters that match the `filter` field, which must not be empty.
+EVERYTHING = "everything"  # All letters. The filter must be empty.
 
 
 def parse_selection(data: QueryDict) -> Letters | Matching:
-    """Parse the `scope`, `letter` and `filter` fields.
+    """Return the letters that a bulk form selects with its `scope`, `letter` and `filter` fields.
 
-    An empty filter matches every letter, so the form has to request that explicitly.
+    An empty filter matches every letter, so it is accepted only with the scope `EVERYTHING`.
 
     Raises:
         ValidationError: The selection is missing, contradictory or invalid.
@@ -33,6 +33,7 @@ def parse_selection(data: QueryDict) -> Letters | Matching:
         return Letters(ids=[letter_id for letter_id in ids if letter_id is not None])
     if scope not in (MATCHING, EVERYTHING):
         raise ValidationError(_("Choose either the selected letters or all matching letters."), code="scope_required")
+    # Reset the pagination, because the selection covers every page of the list.
     filters = replace(parse_list_filter(data), after=None, size=LetterFilter.size)
     if filters.is_empty and scope != EVERYTHING:
         raise ValidationError(_("Add a filter, or confirm that you mean every dead letter."), code="filter_required")
@@ -42,9 +43,10 @@ def parse_selection(data: QueryDict) -> Letters | Matching:
 
 
 def measure_growth(request: HttpRequest, scope: Letters | Matching) -> dict[str, int] | None:
-    """Return the context of `components/growth.html` if a filter matches more letters than the user saw.
+    """Return the counts for a warning that a filter now matches more letters than the user saw, or else None.
 
-    The page sends the number that it showed as `shown`: in the form, or in the URL if its rows share one form.
+    The previous page sends the count that it displayed as `shown`. That is a form field, or a query parameter if
+    several rows of the page share one form. `components/growth.html` renders the result.
     """
     shown_text = request.POST.get("shown") or request.GET.get("shown", "")
     if not isinstance(scope, Matching) or not re.fullmatch("[0-9]{1,12}", shown_text):

@@ -1,4 +1,7 @@
-"""The `source` parameter of the pages that have no list filter: the overview and the page of a group."""
+"""The `source` query parameter, which limits the overview or a group's page to the letters of one source.
+
+These pages have no filter form that would validate the parameter.
+"""
 
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest
@@ -11,7 +14,10 @@ from deadletters.triage.letters.queries.sources import check_source
 
 
 def check_source_param(value: str) -> str:
-    """Accept one known source, or an empty value for all sources. For `allow_params`."""
+    """Return "" if `value` is one known source, or empty for all sources. Otherwise return the problem.
+
+    Pass this function to `allow_params` as a check.
+    """
     try:
         check_source(SingleSourceField().clean(value))
     except ValidationError as error:
@@ -20,10 +26,10 @@ def check_source_param(value: str) -> str:
 
 
 def get_source_filter(request: HttpRequest) -> GroupFilter:
-    """Return a filter with only the request's source, which `check_source_param` has accepted."""
+    """Return a filter for the request's `source` parameter. The view must validate it with `check_source_param`."""
     return GroupFilter(source=request.GET.get("source", "").strip())
 
 
 def add_source(url: str, filters: GroupFilter) -> str:
-    """Return a URL that has no query string, with the filter's source."""
+    """Append the filter's source, if it has one, to `url` as a query string. `url` must not have a query string."""
     return f"{url}?{filters.query()}" if filters.source else url

@@ -1,7 +1,8 @@
 """Forms for the actions on one letter.
 
-Each form carries a digest of the values that its action depends on. If they have changed by the time the form is
-submitted, the action is rejected and the differences are shown.
+A letter can change while a user is looking at its page. Each `LetterActionForm` therefore has a hidden `digest`, a hash
+of the values that its action depends on. If the submitted digest is no longer current, the form reports a conflict
+(status 409) and shows what has changed.
 """
 
 from collections.abc import Iterable
@@ -40,17 +41,18 @@ STATE_COLUMNS = (
     "edited_version",
     "destination",
 )
+"""The columns that describe a letter's state. For most actions, a change to any of them is a conflict."""
 
 
 def get_action_digest(action: Action, letters: Iterable[DeadLetter]) -> str:
-    """Hash the values on which a user bases an action, for one letter or many.
+    """Return a hash of the columns of `letters` that matter to a user who decides on `action`.
 
-    Unlike the row version, the digest ignores other changes. Assigning a letter, for example, does not conflict with
-    its automatic recovery.
+    Unlike the row version, the digest ignores changes to other columns. Assigning a letter, for example, does not
+    conflict with its automatic recovery.
     """
     if action.name == "note":
-        columns = []
-    elif action.fields and not action.values:
+        columns = []  # A note can be added in any state.
+    elif action.fields and not action.values:  # The action only saves user input, such as an owner.
         columns = ["occurrence_count", *action.fields]
     else:
         columns = [*STATE_COLUMNS, *action.values, *action.fields]
@@ -58,7 +60,7 @@ def get_action_digest(action: Action, letters: Iterable[DeadLetter]) -> str:
 
 
 def describe_state(letter: DeadLetter) -> dict[str, str]:
-    """Return the values that can cause a conflict, as masked text by label."""
+    """Return the letter's state as a mapping of labels to masked text, for showing what changed after a conflict."""
     values = {
         _("Status"): letter.get_recovery_status_display(),
         _("Failures"): letter.occurrence_count,
@@ -72,7 +74,10 @@ def describe_state(letter: DeadLetter) -> dict[str, str]:
 
 
 class LetterActionForm(ActionForm):
-    """An action on one letter. When handling a submission, lock `letter` so that it cannot change after the check."""
+    """Base class for the form of an action on one letter. It detects that the letter changed after the page loaded.
+
+    When handling a submission, lock `letter` first, so that it cannot change after `is_valid_and_current` checks it.
+    """
 
     action: Action
 
@@ -85,7 +90,7 @@ class LetterActionForm(ActionForm):
         self.initial.update(digest=get_action_digest(self.action, [letter]), seen=describe_state(letter))
 
     def is_valid_and_current(self) -> bool:
-        """Validate the form, and add a conflict if the letter has changed."""
+        """Return True if the form is valid and the letter is unchanged. A change adds a conflict to the errors."""
         self.is_valid()
         submitted_digest = self.cleaned_data.get("digest")
         if submitted_digest and submitted_digest != self.initial["digest"]:
@@ -93,7 +98,7 @@ class LetterActionForm(ActionForm):
         return not self.errors
 
     def get_changes(self) -> list[FieldChange]:
-        """Compare what the user saw with the letter. Call this after validation."""
+        """Return how the letter differs from what the user saw, and who acted on it last. Call after validation."""
         changes = SeenField.compare(self.cleaned_data.get("seen"), self.initial["seen"])
         actor = get_last_actor(self.letter)
         if actor:
@@ -102,7 +107,11 @@ class LetterActionForm(ActionForm):
 
 
 class SendingForm(LetterActionForm, NoteCheckingForm):
-    """A form that is shown with the letter's `warnings` and `notes`. A new warning or note is a conflict."""
+    """Base class for the form of an action that can send a letter again.
+
+    The page shows the letter's `warnings` and `notes` with the form. The user should read them before sending, so a
+    change to the warnings or a new note is a conflict.
+    """
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
@@ -118,7 +127,15 @@ class SendingForm(LetterActionForm, NoteCheckingForm):
 
 
 class RecoverForm(SendingForm):
-    """Recovers a letter. A request without any fields, as a script would send, applies to the current state."""
+    """Recovers a letter.
+
+    A request without any fields, as a script would send, needs no digest and applies to the letter's current state.
+
+    Attributes:
+        by_name: Let the worker reorder a task's arguments to match their stored parameter names.
+        ignore_eta: Send a task now, even if it is scheduled for later.
+        by_position: Send a task without its parameter names, so that the worker does not check its signature.
+    """
 
     action = ACTIONS["recover"]
 
@@ -142,15 +159,20 @@ class RecoverForm(SendingForm):
         return bool(self.cleaned_data["by_name"]) and self.letter.fits_by_name
 
     def clean_by_position(self) -> bool:
-        """Ignore `by_position` unless a worker has refused the task's arguments.
+        """Ignore `by_position` unless a worker has refused the task because the task's signature changed.
 
-        The refusal may have ended since the page was shown. The worker then checks the call again.
+        That refusal may have been cleared since the page was shown. The task is then sent normally, and the worker
+        checks its arguments again.
         """
         return self.cleaned_data["by_position"] and self.letter.refusal_code == SIGNATURE_CHANGED
 
 
 class TriageActionForm(LetterActionForm):
-    """Any triage action. Fields start with the letter's values. A change in the `released` types is a conflict."""
+    """The form for a triage action on one letter, such as hold, give up or assign.
+
+    It has a field for each name in `action.fields`, prefilled from the letter. If the action unblocks the letter's
+    stream, `released` describes the queued messages that will then run. A change in their types is a conflict.
+    """
 
     decision = forms.CharField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()
@@ -173,6 +195,7 @@ class TriageActionForm(LetterActionForm):
         return reverse(f"deadletters:letter_{name}", args=[self.letter.pk])
 
     def clean(self) -> None:
+        """Reject empty input, unless it clears a value that the letter has, such as its owner."""
         names = self.action.fields
         submitted_values = [self.cleaned_data.get(name) for name in names]
         current_values = [self.initial.get(name) for name in names]
@@ -181,9 +204,18 @@ class TriageActionForm(LetterActionForm):
 
 
 class EditForm(SendingForm):
-    """Edits a payload in two steps. `previewed` is the digest of the text whose diff was shown.
+    """Edits a payload in two steps: the first submission shows a diff, and the second saves the text.
 
-    A task also has a field for each named argument. If it is filled in, it replaces that value in the payload.
+    Secrets appear in the text as numbered masks, which refer to the values in the stored payload. For a task, the form
+    also has a field for each named argument. A value in such a field replaces that argument in the payload.
+
+    The hidden fields describe the page that the user submitted:
+
+    Attributes:
+        previewed: The digest of the text whose diff was shown.
+        version: The payload version on which the text is based.
+        was_unregistered: A worker had reported the task as unregistered. See `masking_has_changed`.
+        lacks_names: The names of the task's parameters were unknown. See `masking_has_changed`.
     """
 
     action = ACTIONS["edit"]
@@ -209,7 +241,7 @@ class EditForm(SendingForm):
         self.initial["was_unregistered"] = contents.was_unregistered
 
         task = describe_task(letter.message_type, contents)
-        self.argument_fields = {}
+        self.argument_fields = {}  # Maps the name of a form field to the name of its argument.
         arguments = task.arguments if task else ()
         for name, value in arguments:
             if name.isidentifier():
@@ -234,13 +266,18 @@ class EditForm(SendingForm):
         return str(self.cleaned_data["payload"]).replace("\r\n", "\n")
 
     def masking_has_changed(self) -> bool:
-        """Return True if a worker has since reported argument names or an unregistered task. Both renumber masks."""
+        """Return True if the payload is masked differently now than when the page was loaded.
+
+        That happens when a worker reports the task's parameter names, or reports the task as unregistered. Either
+        report can change which arguments are masked, so the numbered masks in the submitted text may refer to other
+        values.
+        """
         if self.initial["was_unregistered"] and not self.cleaned_data.get("was_unregistered"):
             return True
         return bool(self.cleaned_data.get("lacks_names") and self.parameters)
 
     def payload_has_changed(self) -> bool:
-        """Return True unless the stored payload is still the one that the user started to edit, with the same masks."""
+        """Return True if the payload's version or its masking has changed since the user started to edit it."""
         return self.cleaned_data.get("version") != self.initial["version"] or self.masking_has_changed()
 
     def discard_submitted_payload(self) -> None:
@@ -256,6 +293,8 @@ class EditForm(SendingForm):
 
 
 class RestoreForm(LetterActionForm):
+    """Restores an earlier version of a letter's payload."""
+
     action = ACTIONS["edit"]
 
     reason = ReasonField(required=True)
@@ -274,7 +313,10 @@ class PurgeForm(LetterActionForm):
 
 
 class RevealForm(ActionForm):
-    """Reveals one masked value. The service checks `field`, so the choices only fill the menu."""
+    """Selects one masked value of a letter to reveal, with a reason for the audit log.
+
+    `choices` only fill the menu. The service that reveals the value validates `field`.
+    """
 
     field = forms.CharField(label=_("Value"), strip=False, widget=forms.Select)
     reason = ReasonField(required=True)
@@ -285,4 +327,6 @@ class RevealForm(ActionForm):
 
 
 class DownloadForm(ActionForm):
+    """Asks for the reason for downloading an unmasked payload, which the audit log records."""
+
     reason = ReasonField(required=True)

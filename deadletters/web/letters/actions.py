@@ -70,7 +70,8 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if not is_valid:
         return render_letter(request, letter, status=form.status_code, rejected_form=form)
 
-    # The digest comes from the letter's page, which shows the warnings. A script sends no digest.
+    # A request with the form's `digest` field comes from the letter's page, which shows the warnings. A script sends
+    # no digest.
     has_seen_warnings = bool(form.cleaned_data["digest"])
     recovery = services.recover(
         dead_letter_id=letter.pk,
@@ -89,7 +90,7 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 @require_permission(*TRIAGE_PERMISSIONS)
 @require_POST
 def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpResponse:
-    """Apply the triage action that the URL or the `decision` field names."""
+    """Apply a triage action, such as hold or assign. `name` comes from the URL, or else from the `decision` field."""
     letter = get_letter_or_404(dead_letter_id, lock=True)
     action = TRIAGE_ACTIONS.get(name or request.POST.get("decision", ""))
     if action is None:
@@ -119,7 +120,7 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
 @require_permission(ACTIONS["note"].permission)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Add a note, which is accepted in any state. With `hold`, also hold the letter."""
+    """Add a note to a letter in any status. If the POST data has `hold`, also hold the letter."""
     letter = get_letter_or_404(dead_letter_id, lock=True, with_payload=False)
     authorize_letter(request.user, ACTIONS["note"].permission, letter.pk)
     form = NoteForm(request.POST)
@@ -146,10 +147,11 @@ def _render_rejected_note(request: HttpRequest, letter: DeadLetter, form: NoteFo
 
 
 def _render_added_note(request: HttpRequest, letter: DeadLetter, note: Note) -> HttpResponse:
-    """Render the notes section for htmx.
+    """Render the notes section for htmx after the user has added `note`.
 
-    `RecoverForm` rejects a recovery if a note is newer than the page. `added_note` marks the user's own note as seen,
-    so that the user can recover the letter next. It is left out if another note has arrived that the user has not seen.
+    `RecoverForm` rejects a recovery if a note was added after the page was loaded. The user's own note should not cause
+    that, so the context variable `added_note` makes the page mark it as seen. The variable is omitted if another new
+    note has arrived, because that note would be marked as seen too.
     """
     context = get_notes_context(request, letter)
     if "latest_note" in request.POST:
@@ -188,12 +190,15 @@ def describe_recovery(response: services.RecoverResponse) -> str:
 
 
 def describe_triage(action: Action, letter: DeadLetter, changed: services.ChangeSet) -> str:
-    """Return the message for the result of a triage action. `letter` is the letter before the action."""
+    """Return the message that tells the user the result of a triage action.
+
+    `letter` has its state from before the action, and `changed` is the result of `services.change_letter`.
+    """
     if not changed:
         return _("Nothing was changed.")
     if changed.cancellation.withdrawn:
         return f"{action.past_label} {letter_count(1)}. {changed.cancellation.describe()}"
-    if changed.cancellation:
+    if changed.cancellation:  # It was too late to cancel the letter's recovery.
         return " ".join([changed.cancellation.describe(), _("Your change applies unless the recovery succeeds.")])
     if letter.recovery_status == RecoveryStatus.RECOVERING and "operator_disposition" in changed.after:
         return _("Saved. It applies if the task fails again.")

@@ -26,12 +26,17 @@ from queues.models import Source
 @require_safe
 @allow_params("search")
 def suggest(request: HttpRequest) -> HttpResponse:
-    """Return filter keys or values that complete the last token of a search."""
+    """Return suggestions that complete the last token of the `search` parameter.
+
+    A token such as "sta" is completed to a filter key ("status:"), and one such as "status:h" to a value.
+    """
     if not wants_fragment(request):
         return redirect("deadletters:letter_list")
     search = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
     token = get_last_token(search)
     suggestions = _suggest_values(token, request.user.get_username()) if token.key else suggest_keys(search, token)
+    # If the dashboard does not show the inbox, drop the `perspective:` key and the built-in sources that have no
+    # letters.
     if token.key in ("", "source") and Source.INBOX not in list_shown_queues():
         sources_with_letters = list_sources()
         unused = {"perspective:", *(f"source:{name}" for name in SOURCES if name not in sources_with_letters)}
@@ -50,7 +55,7 @@ def user_options(request: HttpRequest) -> HttpResponse:
 
 
 def _suggest_values(token: PartialToken, username: str) -> Sequence[Suggestion]:
-    """Suggest the key's fixed values first, then values from stored letters."""
+    """Suggest values for the filter key of `token`: first its predefined values, then values from the database."""
     field = SEARCH_FIELDS[token.key]
     descriptions = {username: _("You"), UNASSIGNED: _("Unassigned")} if token.key == "owner" else {}
     if token.key in ("since", "until"):

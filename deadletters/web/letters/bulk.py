@@ -1,4 +1,9 @@
-"""Bulk triage: a confirmation page that shows the selected letters, and the view that applies the action."""
+"""Apply a triage action, such as hold or give up, or add a note, to many letters at once.
+
+This takes two requests. `confirm` shows the selected letters, and `apply` performs the action. Both use `SelectionForm`
+to find the letters. `ConfirmationForm` has the user's input, and rejects the action if the letters changed between the
+two requests.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -46,15 +51,24 @@ from deadletters.web.letters.action_forms import STATE_COLUMNS, get_action_diges
 from queues.store.controls import database_now
 
 SAMPLE_SIZE = 5
+"""The number of letters that the confirmation page lists as examples."""
 MAX_UNDO_LETTERS = 50
-"""The most letters that an undo link covers. Their ids have to fit in its URL."""
+"""An undo link is offered for at most this many letters, because their IDs have to fit in its URL."""
 
 
 class SelectionForm(forms.Form):
-    """An action and the letters to apply it to. The confirmation page submits these values again in hidden fields.
+    """A bulk action and the letters to apply it to. The confirmation page resubmits these values in hidden fields.
 
-    After validation, `selection` is the scope as submitted, `ids` are its letters and `list_filter` is the list page
-    from which it came. A filter only selects letters that failed before `requested_at`.
+    A filter selects only the letters that failed by `requested_at`, when the confirmation page was first shown. The
+    action therefore does not include letters that arrive while the user is reading that page.
+
+    Validation sets the following attributes.
+
+    Attributes:
+        submitted_scope: The selected IDs (`Letters`) or the filter (`Matching`), for display and for the audit log.
+        ids: The IDs of the selected letters.
+        list_filter: The filter and cursor of the list page to which the user returns.
+        with_recovering: A filter for open letters also selects recovering ones, whose recoveries the action cancels.
     """
 
     action = forms.TypedChoiceField(
@@ -84,7 +98,13 @@ class SelectionForm(forms.Form):
         self.ids = bulk.resolve_selection(scope, now=now, with_recovering=self.with_recovering)
 
     def authorize(self, user: Any) -> None:
-        """Keep in `permitted_ids` the letters on which the user may act. Raise `PermissionDenied` if there are none."""
+        """Set `permitted_ids` to the selected letters on which the user may perform the action.
+
+        `left_out` is set to the number of the other letters, and `refusal` to an explanation for the user.
+
+        Raises:
+            PermissionDenied: The user's permission covers none of the selected letters.
+        """
         permission = self.cleaned_data["action"].permission
         letters = DeadLetter.objects.filter(pk__in=self.ids)
         authorize_selection(user, permission, letters)
@@ -98,7 +118,12 @@ class SelectionForm(forms.Form):
 
 
 class ConfirmationForm(ActionForm):
-    """The inputs of a bulk action. Its hidden fields record the state of the letters that the user reviewed."""
+    """The user's input for a bulk action, such as a reason. A large selection also requires typing its size.
+
+    `applicable` is the number of letters to which the action applies. The hidden fields `digest` and `count` record a
+    hash of the letters' state and that number, as the user reviewed them. If the digest has changed, validation adds a
+    conflict (status 409).
+    """
 
     digest = forms.CharField(widget=forms.HiddenInput)
     count = forms.IntegerField(widget=forms.HiddenInput)
@@ -109,6 +134,7 @@ class ConfirmationForm(ActionForm):
     def __init__(self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter]) -> None:
         self.applicable = sum(1 for letter in letters if action.applies_to(letter))
         super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
+        # The queued messages that will run once the action unblocks their streams. The digest covers their types.
         self.released = None
         if action.unblocks_stream:
             ids = [letter.pk for letter in letters if action.applies_to(letter)]
@@ -147,7 +173,11 @@ class ConfirmationForm(ActionForm):
 @allow_params("action", "filter", "letters")
 @require_http_methods(["GET", "HEAD", "POST"])
 def confirm(request: HttpRequest) -> HttpResponse:
-    """Show the confirmation page. Lists post their selection here; undo links pass dot-separated ids in `letters`."""
+    """Show the confirmation page of a bulk action.
+
+    A list submits its selection by POST. A link, such as an undo link, passes the letter IDs in the query parameter
+    `letters`, separated by dots.
+    """
     if request.method == "POST":
         data = request.POST.copy()
     elif "letters" in request.GET:
@@ -182,7 +212,7 @@ def apply(request: HttpRequest) -> HttpResponse:
     if not form.is_valid():
         return _render_confirmation(request, selection, form, letters)
 
-    with translation.override(None):
+    with translation.override(None):  # The audit log stores this description, so leave it untranslated.
         description = selection.submitted_scope.describe()
     try:
         result = services.bulk_triage(
@@ -204,6 +234,7 @@ def apply(request: HttpRequest) -> HttpResponse:
 
 
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
+    """Load the selected letters that the user may act on, with only the columns that the confirmation needs."""
     letters = DeadLetter.objects.filter(pk__in=selection.permitted_ids).order_by("pk")
     columns = (*STATE_COLUMNS, *TRIAGE_COLUMNS, *selection.cleaned_data["action"].obstacle_columns)
     if lock:
@@ -246,6 +277,10 @@ def _render_confirmation(
 
 
 def _add_result_message(request: HttpRequest, selection: SelectionForm, result: services.BulkResult) -> None:
+    """Report the result of a bulk action with Django's messages framework.
+
+    The message links to the action's audit entries. If the action can be reversed, it also has an undo link.
+    """
     action = selection.cleaned_data["action"]
     context = {"action": action, "result": result, "skipped": Counter(result.skipped).most_common()}
     if result.count and result.started_at:
@@ -255,10 +290,11 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
             since=result.started_at.isoformat(),
         )
         context["audit_url"] = f"{reverse('deadletters:audit_list')}?{audit_filter.query()}"
+    # The undo link covers the changed letters, except those that the reverse action cannot restore.
     undo_ids = set(result.ids) if action.undo else set()
     if action.undo and RECOVERING not in BULK_ACTIONS[action.undo].statuses:
-        undo_ids -= result.cancellation.too_late
-    if action.undo == "release":  # It would also end the holds that these letters had before.
+        undo_ids -= result.cancellation.too_late  # These letters are still recovering.
+    if action.undo == "release":  # A release would also end the automatic holds that some letters had before.
         held_by_system = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
         undo_ids -= set(held_by_system.values_list("pk", flat=True))
     if 0 < len(undo_ids) <= MAX_UNDO_LETTERS and request.user.has_perm(BULK_ACTIONS[action.undo].permission):

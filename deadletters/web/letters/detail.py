@@ -1,4 +1,11 @@
-"""The page of one dead letter."""
+"""The page of one dead letter.
+
+`detail` shows the page, and `poll` keeps it up to date. The public helpers load a letter and render its page for the
+views that act on it. `_get_context` assembles the template context.
+
+If the user came from a list, the URL has that list's filter in `LIST_PARAM`, so that the page can link to the previous
+and the next letter.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -49,7 +56,9 @@ from queues.masking.text import MASK
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
 MAX_FILTERS = 50
+"""The maximum number of parameters in the query string that `LIST_PARAM` holds."""
 MAX_REVEAL_CHOICES = 100
+"""The maximum number of masked values that the reveal menu offers from one JSON document."""
 
 
 def _check_list_param(query: str) -> str:
@@ -77,9 +86,10 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 
 def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
-    """Return values that change whenever the page does, or None if the view must check for itself.
+    """Return cheap values that change whenever the letter's page does, so that `skip_unchanged` can skip a poll.
 
-    The result is None for a recovering letter, because the attempts of its recovery do not change its row.
+    None makes the `poll` view run. It is returned for a missing letter, and for a recovering letter, because the
+    attempts of a recovery appear on the page without changing the letter's row.
     """
     letters = DeadLetter.objects.filter(pk=dead_letter_id).exclude(recovery_status=RecoveryStatus.RECOVERING)
     row = letters.values_list("row_version", "next_recovery_at").first()
@@ -93,7 +103,10 @@ def _get_poll_state(_request: HttpRequest, dead_letter_id: UUID) -> object:
 @allow_params("seen", **{LIST_PARAM: _check_list_param})
 @skip_unchanged(_get_poll_state)
 def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Refresh a letter's page. Return 204 if `seen`, the poll token of the loaded page, is still current."""
+    """Refresh a letter's page for htmx, or return 204 if nothing has changed.
+
+    The `seen` parameter is the result of `_get_poll_token` from when the page was rendered.
+    """
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
     letter = get_letter_or_404(dead_letter_id, with_payload=False)
@@ -107,14 +120,17 @@ def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def get_permitted_letter(
     request: HttpRequest, dead_letter_id: UUID, action: Action, *, with_payload: bool = True
 ) -> DeadLetter:
-    """Return a letter on which the user may perform an action. In a POST request, it is locked."""
+    """Return a letter, or raise `PermissionDenied` if the user may not perform `action` on it. A POST locks it."""
     letter = get_letter_or_404(dead_letter_id, lock=request.method == "POST", with_payload=with_payload)
     authorize(request.user, action.permission, sources=[letter.source_table])
     return letter
 
 
 def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False, with_payload: bool = True) -> DeadLetter:
-    """Return a letter. With `lock`, it cannot change until the request ends."""
+    """Return a letter, or raise `Http404`. With `lock`, the letter cannot change until the request ends.
+
+    An imported letter's stored destination is updated first, in case its connector's routing rules have changed.
+    """
     try:
         destinations.refresh(DeadLetter.objects.filter(pk=dead_letter_id))
         if with_payload:
@@ -132,9 +148,15 @@ def render_letter(
     triage_form: TriageActionForm | None = None,
     **extra: Any,
 ) -> HttpResponse:
-    """Render the letter's page. htmx gets every section except the note form, where the user may be typing.
+    """Render the letter's page. An htmx request gets every section except the note form, where the user may be typing.
 
-    `triage_form` is a rejected form. It is shown again if its action is still offered and has input.
+    Args:
+        request: The current request.
+        letter: The letter, loaded with its payload.
+        status: The HTTP status of the response.
+        triage_form: A form whose submission was rejected. It replaces the blank form of its action, if the page still
+            has that form. Otherwise it is passed to the template as `rejected_form`.
+        extra: Additional template context.
     """
     context = _get_context(request, letter) | extra
     if triage_form:
@@ -180,7 +202,11 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
 
 
 def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]) -> list[tuple[str, str]]:
-    """Return the choices of `RevealForm.field`."""
+    """Return the (value, label) choices of the menu from which a user picks a masked value to reveal.
+
+    A value names a part of the letter, such as "error", or "payload:/password" with a JSON pointer. `occurrences` are
+    the letter's failures, latest first.
+    """
     choices = []
 
     arguments = read_arguments(contents.payload.value, contents.parameters) or ()
@@ -201,7 +227,8 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
         choices.append((f"detail:{pointer}", label))
 
     for index, occurrence in enumerate(occurrences):
-        # The latest occurrence repeats the letter's error, unless an earlier attempt reported another.
+        # The latest occurrence has the same error as the letter, so skip it unless an earlier attempt reported a
+        # different error.
         is_latest = index == 0
         if is_latest and not occurrence.last_reported_error:
             continue
@@ -213,7 +240,7 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
 
 
 def _list_secret_pointers(document: MaskedJSON) -> list[str]:
-    """Return the JSON pointers of a document's first masked values."""
+    """Return the JSON pointers of a document's masked values, up to `MAX_REVEAL_CHOICES`."""
     secrets = islice(document.iter_secrets(), MAX_REVEAL_CHOICES)
     return [pointer for pointer, _value in secrets]
 
@@ -258,7 +285,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
 def _get_failure_context(
     letter: DeadLetter, contents: MaskedLetter, occurrences: Sequence[Occurrence]
 ) -> dict[str, Any]:
-    """Describe the letter's task, its error, its attempts and its builds. `occurrences` start with the latest."""
+    """Return the context about the letter's task, error, attempts and builds. `occurrences` are latest first."""
     error_text = letter.error_text or ""
     task = describe_task(letter.message_type, contents)
 
@@ -281,7 +308,7 @@ def _get_failure_context(
 def _get_actions_context(
     request: HttpRequest, letter: DeadLetter, contents: MaskedLetter, wait: LetterWait | None
 ) -> dict[str, Any]:
-    """Describe the actions that the page offers, and the commands that it suggests."""
+    """Return the template context for the actions and shell commands that the page offers."""
     # The page of an imported letter may show a decoded view of bytes that are not JSON. That view cannot be edited.
     is_decoded = letter.origin is not None and contents.payload.is_decoded
     return {
@@ -300,7 +327,7 @@ def _get_actions_context(
 
 
 def _get_list_context(request: HttpRequest, letter: DeadLetter, now: datetime) -> dict[str, Any]:
-    """Describe the list from which the letter was opened, if any, and the letter's neighbours in it."""
+    """Return the context about the list from which the letter was opened, if any, and its neighbours in that list."""
     context: dict[str, Any] = {"list_query": get_list_query(request)}
     filters = _get_list_filter(request)
     if filters is not None:
@@ -315,7 +342,8 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
     actions = get_buttons(letter)
     waits_for_recovery = wait is not None and wait.decision in (Decision.IN_RUN, Decision.RECOVERY_PAUSED)
     if letter.recovery_status == RecoveryStatus.HELD and waits_for_recovery:
-        # A run can include a held letter, but skips it if an operator holds it again.
+        # Offer Hold although the letter is held. A run can include a held letter, and holding it again makes the run
+        # skip it.
         actions.insert(0, ACTIONS["hold"])
     forms = {}
     for action in actions:
@@ -329,7 +357,11 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, wait: LetterWait
 def _get_poll_token(
     letter: DeadLetter, history: timeline.Timeline, wait: LetterWait | None, notes: Sequence[Note]
 ) -> str:
-    """Return a digest that changes with the letter, its newest event, its wait and its related notes."""
+    """Return a hash of the page's changing data, by which `poll` detects that a loaded page is out of date.
+
+    It covers the letter's row version, its newest timeline event, its related notes and `wait`, which says why and
+    until when the letter is waiting for recovery.
+    """
     newest_event_at = history.events[0].at.timestamp() if history.events else 0
     decision = wait.decision if wait else None
     due_at = wait.until.timestamp() if wait and wait.until else 0
@@ -338,9 +370,10 @@ def _get_poll_token(
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter | None:
+    """Return the filter of the list from which the letter was opened, or None if it is missing or invalid."""
     if LIST_PARAM not in request.GET:
         return None
-    # An invalid list must not prevent an action, so only the GET views reject it.
+    # An invalid filter must not prevent an action, so ignore it here. The GET views reject it in `_check_list_param`.
     try:
         return _parse_list_param(request.GET[LIST_PARAM])
     except ValidationError:

@@ -1,4 +1,8 @@
-"""The list of dead letters."""
+"""The list of dead letters.
+
+`letter_list` shows one page of the letters that match the filter in the query string. `poll` keeps that page up to
+date, and `exact_count` gives the full total when the page shows a capped count.
+"""
 
 import re
 from collections.abc import Iterable
@@ -37,6 +41,7 @@ DEFAULT_FILTER = LetterFilter(status="open")
 """Applies when the URL has no query string. `?status=` lists every letter."""
 
 _SHOWN_ROW = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([0-9]{1,10})")
+"""Matches "<letter UUID>:<row version>" in the X-Rows header, such as "123e4567-e89b-12d3-a456-426614174000:3"."""
 
 
 @require_permission(permissions.VIEW)
@@ -51,7 +56,8 @@ def letter_list(request: HttpRequest) -> HttpResponse:
     try:
         filters = parse_filters(params) if request.GET else DEFAULT_FILTER
     except ValidationError as exc:
-        # Invalid terms cannot be shown as chips, so they move to the search input, where the user can correct them.
+        # The page shows valid terms as removable chips. An invalid filter goes into the search input instead, where
+        # the user can correct it.
         terms = {name: params.get(name, "") for name in params}
         return _render_list(request, LetterFilter(), search=f"{format_search(terms)} {search}", error=exc)
     if "search" not in request.GET:
@@ -66,10 +72,13 @@ def letter_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 @skip_unchanged(lambda _request: get_letters_state())
 def poll(request: HttpRequest) -> HttpResponse:
-    """Update a page of the list without moving its rows, and offer to reload it if it is out of date.
+    """Return the rows of a list page that have changed, and offer a reload if the page is out of date.
 
-    The query string has the page's filter, the cursor of its `newest` letter, and the digest that it has `seen`. The
-    header X-Rows has the "id:row_version" of each row. Only the rows that have changed are returned.
+    Rows are updated in place, and are never added, removed or reordered. Besides the page's filter, the request has:
+
+    - `newest`, a query parameter with the cursor of the newest letter, from which newer letters are counted.
+    - `seen`, a query parameter with the result of `_get_page_digest` from when the page was rendered.
+    - `X-Rows`, a header with the "id:row_version" of each row on the page.
     """
     params = request.GET.copy()
     seen_digest = "".join(params.pop("seen", []))
@@ -98,14 +107,17 @@ def poll(request: HttpRequest) -> HttpResponse:
 
 
 def _get_page_digest(letters: Iterable[DeadLetter], count: counts.LetterCount | None) -> str:
-    """Hash the statuses of a page's letters, and its total if that is cheap enough for a poll to read."""
+    """Return a hash of the statuses of a page's letters and of the list's total, to detect an outdated page.
+
+    `count` is None if the filter's total is too expensive to read on every poll.
+    """
     return get_digest(sorted((letter.pk, letter.recovery_status) for letter in letters), count)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def exact_count(request: HttpRequest) -> HttpResponse:
-    """Count the matching letters without the usual cap. Without htmx, show the list with that count."""
+    """Count all matching letters, without the list's usual limit. htmx gets the count, and a browser the whole list."""
     try:
         filters = parse_filters(request.GET)
     except ValidationError as exc:
@@ -139,6 +151,7 @@ def _render_list(
     error: ValidationError | None = None,
     count_exactly: bool = False,
 ) -> HttpResponse:
+    """Render a page of the list. With `error`, render the search bar and the error without letters, with status 400."""
     context: dict[str, Any] = {
         "filters": filters,
         "filter_objects": get_filter_objects(filters),
@@ -155,9 +168,10 @@ def _render_list(
     page = listing.get_page(filters, now=now)
 
     def count_letters() -> counts.LetterCount:
+        # The search has run out of time, so report "more than the rows shown" instead of searching again.
         if listing.Omission.DEADLINE in page.skipped and not count_exactly:
             return replace(counts.count_rows(page.rows), total=len(page.rows) + 1, is_capped=True)
-        if page.next is None and filters.after is None:
+        if page.next is None and filters.after is None:  # All matching letters are on this page.
             return counts.count_rows(page.rows)
         return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
 

@@ -37,7 +37,10 @@ MAX_EDITED_BYTES = 256 * 1024
 @allow_params()
 @require_http_methods(["GET", "HEAD", "POST"])
 def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Edit a payload. The first POST shows the diff; a second POST with the same text saves it."""
+    """Edit a letter's payload. The first POST shows the diff, and a second POST with the same text saves it.
+
+    If the user pressed the button that also recovers the letter, the new version is then sent.
+    """
     is_post = request.method == "POST"
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
     form = EditForm(letter, request.POST if is_post else None)
@@ -54,7 +57,8 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     context["draft"] = draft
     form.initial["payload"] = draft.text
     if form.has_conflict and form.payload_has_changed():
-        # The numbered masks in the submitted text refer to the secrets of the earlier version.
+        # The editor shows secrets as numbered masks, and those in the submitted text refer to the earlier payload.
+        # The text therefore cannot be saved. Show it separately, and reset the editor to the current payload.
         context["unsaved_text"] = request.POST.get("payload")
         form.discard_submitted_payload()
     if is_valid:
@@ -82,7 +86,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def _render_restriction(
     request: HttpRequest, letter: DeadLetter, context: dict[str, Any], error: ValidationError
 ) -> HttpResponse:
-    """Explain why a payload cannot be edited here. For a large one, add the commands that can edit it."""
+    """Explain why a payload cannot be edited in the browser. If it is too large, show the commands that edit it."""
     context = {**context, "restriction": error_message(error), "unsaved_text": request.POST.get("payload")}
     if error.error_dict["payload"][0].code == "too_large":
         context["replace_command"] = build_command("edit", letter.pk, file="payload.json", comment="…")
@@ -112,7 +116,7 @@ def _check_version(value: str) -> str:
 @require_safe
 @allow_params(**{"with": _check_version})
 def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
-    """Compare a payload version with the version given in `with`, or else with an adjacent one."""
+    """Show the diff between payload version `number` and the version in the `with` parameter, or an adjacent one."""
     letter = get_letter_or_404(dead_letter_id)
     return _render_version(request, letter, number, RestoreForm(letter), int(request.GET.get("with", 0)))
 
@@ -177,6 +181,11 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def _render_version(
     request: HttpRequest, letter: DeadLetter, number: int, form: RestoreForm, compare_with: int = 0
 ) -> HttpResponse:
+    """Render the diff between two payload versions, with the form that restores version `number`.
+
+    If `compare_with` is not an existing version, the diff is against the previous version, or against version 2 for the
+    original. A letter that was never edited has no versions, which gives a 404.
+    """
     latest = letter.edited_version or 0
     if not 1 <= number <= latest:
         raise Http404

@@ -1,4 +1,4 @@
-"""Reveal one masked value of a letter."""
+"""Reveal one of the secret values that a letter's page masks. The audit log records who revealed it, and why."""
 
 from uuid import UUID
 
@@ -28,7 +28,7 @@ from deadletters.web.letters.detail import (
 @require_http_methods(["GET", "POST"])
 @allow_params(LIST_PARAM)
 def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Show one masked value in the response to an audited POST. A GET redirects to the letter."""
+    """Show the masked value that a POST selects, and record that in the audit log. A GET redirects to the letter."""
     if request.method != "POST":
         return redirect_to_letter(request, dead_letter_id)
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["reveal"])

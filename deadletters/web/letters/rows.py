@@ -1,4 +1,7 @@
-"""Actions on a single row of the letter list."""
+"""The action buttons on a single row of the letter list, such as Recover and Hold.
+
+An htmx request gets the updated row with the result. Any other request is redirected back to the list.
+"""
 
 from http import HTTPStatus
 from typing import Any
@@ -35,6 +38,7 @@ ROW_ACTIONS = [
     "recover",
     *(name for name, action in TRIAGE_ACTIONS.items() if not (action.fields or action.needs_reason)),
 ]
+"""The names of the actions that a row can perform: those that need no input from the user."""
 
 
 class RowActionForm(VersionedActionForm):
@@ -44,9 +48,10 @@ class RowActionForm(VersionedActionForm):
 @require_permission(ACTIONS["recover"].permission, *TRIAGE_PERMISSIONS)
 @require_POST
 def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Apply an action that needs no input. If the letter has changed since the row was rendered, the status is 409.
+    """Apply the action of a button in a row of the letter list.
 
-    An action that would let queued messages run redirects to the confirmation page, which names them.
+    If the letter has changed since the row was rendered, the action is rejected, and htmx gets status 409. If the
+    action would unblock a stream that has queued messages, the view redirects to a confirmation page that lists them.
     """
     form = RowActionForm(request.POST)
     if not form.is_valid():
@@ -78,7 +83,8 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
     """Call the action's service. Return a message, and whether it is an error."""
     try:
         if action.name == "recover":
-            for note in get_related_notes([letter.pk]):  # A row does not show them.
+            # A row does not show notes, so make the user open the letter if someone else has written one.
+            for note in get_related_notes([letter.pk]):
                 if note.author != request.user.get_username():
                     return _("Not sent. Open the letter to read a note by %(author)s.") % {"author": note.author}, True
             response = services.recover(dead_letter_id=letter.pk, user=request.user, row_version=row_version)
@@ -96,6 +102,7 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter:
+    """Return the filter of the list page that sent the request, or an empty filter if it is invalid."""
     _path, _separator, query = get_referring_page(request).partition("?")
     try:
         return LetterFilter.parse(QueryDict(query))

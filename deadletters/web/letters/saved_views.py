@@ -1,4 +1,7 @@
-"""Views of the letter list: built-in filters, and filters that users have saved under a name."""
+"""Named filters for the letter list, which the dashboard calls *views*.
+
+Some views are built in, such as "Held". Users can save others under a name, and share them.
+"""
 
 from typing import Any
 
@@ -36,12 +39,16 @@ class SavedViewForm(ActionForm):
             self.fields["is_shared"].widget = forms.HiddenInput()
 
     def add_service_error(self, error: ValidationError) -> None:
+        """Show a service's error at the name field if its code is "invalid_view", and otherwise at the filter field."""
         field = "name" if getattr(error, "code", "") == "invalid_view" else "query"
         self.add_error(field, error.messages)
 
 
 def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, Any]:
-    """Return the context of `letters/_views.html` for a list with this filter."""
+    """Return the context of `letters/_views.html`, the menu of named filters on the letter list.
+
+    `view_form` offers to save `filters` under a name. It is None if a built-in or saved view already has this filter.
+    """
     built_in = [
         (_("Open"), LetterFilter(status="open")),
         (_("Held"), LetterFilter(status="held")),

@@ -1,4 +1,8 @@
-"""Create a subject rule from a field of a letter."""
+"""The page that creates a subject rule, using one letter as an example.
+
+A subject rule says which field of a message identifies its subject: for example, that `order_id` identifies an order.
+The user picks a field of the letter, names the subject type, and chooses the letters to which the rule applies.
+"""
 
 import glob
 from typing import Any
@@ -32,7 +36,13 @@ from queues.masking.text import mask_text
 
 
 class SubjectRuleForm(ActionForm):
-    """Offers the fields of one letter. `rule` is the unsaved rule once the form is valid."""
+    """Builds a subject rule from one of a letter's fields.
+
+    Attributes:
+        values: The letter's value for each expression (the path of a field) that the user can choose.
+        scopes: For each choice of `scope`, the `SubjectRule` arguments that select the letters to which it applies.
+        rule: The unsaved `SubjectRule`. It is set during validation.
+    """
 
     expression = forms.ChoiceField(
         label=_("Field"),
@@ -64,7 +74,7 @@ class SubjectRuleForm(ActionForm):
             self.scopes["all"] = {}
             labels["all"] = _("All letters from every source")
 
-        self.initial["scope"] = next(iter(labels))
+        self.initial["scope"] = next(iter(labels))  # The narrowest scope.
         fields: Any = self.fields
         fields["scope"].choices = labels
         fields["expression"].choices = {
@@ -91,7 +101,10 @@ class SubjectRuleForm(ActionForm):
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params("expression", "subject_type", "scope")
 def create(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Show the form, a preview, or create the rule. The query parameters prefill the form and ask for a preview."""
+    """Show the form for a subject rule, preview the rule, or create it.
+
+    A POST creates the rule, unless it has `preview`. A GET with query parameters prefills the form and shows a preview.
+    """
     letter = get_object_or_404(with_contents(DeadLetter.objects.all()), pk=dead_letter_id)
     log.authorize(request.user, permissions.ADD_SUBJECT_RULE, sources=[letter.source_table])
     is_post = request.method == "POST"

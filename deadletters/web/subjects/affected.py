@@ -1,4 +1,4 @@
-"""The subjects that a selection of letters affects."""
+"""The page that lists the subjects, such as orders or customers, that the letters matching a filter affect."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The page of one subject."""
+"""The page of one subject, such as order 42, with its letters, queued messages, history and notes."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -146,7 +146,10 @@ def _list_queued(subject_type: str, subject_id: str) -> list[MessagePage]:
 def _count_permitted(
     request: HttpRequest, permission: str, subject_key: UUID, by_status: Mapping[int, int]
 ) -> Mapping[int, int]:
-    """Reduce a subject's counts by status to the letters for which the user has a permission."""
+    """Return the subject's letter counts by status, for only the sources on which the user has `permission`.
+
+    `by_status` has the counts for all sources, and is returned unchanged if the permission covers every source.
+    """
     allowed_sources = get_allowed_sources(request.user, permission)
     if allowed_sources.is_all:
         return by_status

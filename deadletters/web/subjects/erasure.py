@@ -1,4 +1,8 @@
-"""The page that previews and confirms the erasure of a subject."""
+"""The page that previews and confirms the erasure of a subject, such as a customer.
+
+An erasure deletes the subject's letters and the copies of their contents. It works for a limited time in each request,
+so a large erasure takes several POST requests. See `deadletters.erasure.services`.
+"""
 
 from http import HTTPStatus
 from typing import Any
@@ -22,7 +26,10 @@ from deadletters.web.subjects.params import build_subject_url, get_subject_or_40
 
 
 class EraseForm(ActionForm):
-    """Confirms an erasure. `count` is the number of letters that the preview showed."""
+    """Confirms the erasure of a subject.
+
+    `count` is the number of letters that the preview showed. The erasure does not start if there are more letters now.
+    """
 
     count = forms.IntegerField(widget=forms.HiddenInput, min_value=0)
     unblock_streams = forms.BooleanField(
@@ -67,6 +74,7 @@ def erase(request: HttpRequest) -> HttpResponse:
         status = HTTPStatus.CONFLICT if form.is_bound else HTTPStatus.OK
         return render(request, template, context, status=status)
 
+    # The preview keeps the letters that block a stream, but the user can choose to erase them too.
     blocking_count = 0
     for kept in preview.kept:
         if kept.code == "blocks_stream":

@@ -1,4 +1,4 @@
-"""The list of all subjects."""
+"""The list of all subjects: the orders, customers and other entities that letters are about."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -24,7 +24,7 @@ from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.polling import skip_unchanged
 
 MAX_UNSEEN = 10_000
-"""The letters that wait for the subject rules are counted up to this number."""
+"""The limit for counting *unseen* letters: those to which the current subject rules have not been applied yet."""
 
 
 def _get_poll_state(_request: HttpRequest) -> object:
@@ -36,7 +36,7 @@ def _get_poll_state(_request: HttpRequest) -> object:
 @require_safe
 @skip_unchanged(_get_poll_state)
 def subject_list(request: HttpRequest) -> HttpResponse:
-    """List the subjects. If there are none at all, suggest fields that could become subjects."""
+    """List the subjects. If there are none at all, suggest message fields from which a rule could extract them."""
     context = bind_filter_form(request, SubjectFilter)
     subject_types = subjects.list_filter_types()
 

@@ -39,7 +39,7 @@ def get_subject_or_404(request: HttpRequest) -> tuple[str, str]:
 
 
 def build_subject_url(url_name: str, subject_type: str, subject_id: str) -> str:
-    """Return the URL of a subject's view. `url_name` has no namespace, as in "subject_detail"."""
+    """Return the URL of one of the views about a subject. `url_name` has no namespace, as in "subject_detail"."""
     path = reverse(f"deadletters:{url_name}")
     query = urlencode({"type": subject_type, "id": subject_id})
     return f"{path}?{query}"
