@@ -62,7 +62,14 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     _report_lost_attempts(deliveries)
 
     now = time.monotonic()
-    claim = Claim(lane, lease, journal, now, now + tuning.RELEASE_UNSTARTED_SECONDS, now + conf().renewal_seconds)
+    claim = Claim(
+        lane,
+        lease,
+        journal,
+        claimed_at=now,
+        start_by=now + tuning.RELEASE_UNSTARTED_SECONDS,
+        renew_at=now + conf().renewal_seconds,
+    )
     jobs = _divide_into_jobs(claim, deliveries)
     claim.jobs.update(jobs)
     return jobs

@@ -32,7 +32,7 @@ def _note_error(record: logging.LogRecord) -> None:
 RecordFactory.listeners.append(_note_error)
 
 
-def _list_counts(result: Result) -> Iterator[str]:
+def _get_count_names(result: Result) -> Iterator[str]:
     """Yield the names of the counts to which a result adds."""
     delivery = result.delivery
     if result.kind in _FAILED_ATTEMPTS and (result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST):
@@ -41,7 +41,10 @@ def _list_counts(result: Result) -> Iterator[str]:
         yield "failed"
     elif result.kind is OutcomeKind.SUCCESS and not result.skip_reason:
         # The errors that a transport logs are not the application's.
-        yield "logged_error" if delivery.has_logged_error and delivery.lease.queue.source != OUTBOX else "succeeded"
+        if delivery.has_logged_error and delivery.lease.queue.source != OUTBOX:
+            yield "logged_error"
+        else:
+            yield "succeeded"
 
 
 class HandlerCounter:
@@ -56,7 +59,7 @@ class HandlerCounter:
         """Count results that have been committed."""
         for result in results:
             delivery = result.delivery
-            for name in _list_counts(result):
+            for name in _get_count_names(result):
                 self.counts[delivery.lease.queue.source][delivery.row.lane][name] += 1
                 ended_at = (delivery.started_at or time.time()) + (result.duration_ms or 0) / 1000
                 self.started_at = min(self.started_at or ended_at, ended_at)

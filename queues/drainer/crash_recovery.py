@@ -62,7 +62,8 @@ def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None =
 
     This can be repeated after an interruption: it only changes messages that are still held under their lease.
     """
-    entries, counter = read_entries(directory), HandlerCounter()
+    entries = read_entries(directory)
+    counter = HandlerCounter()
     state_counts = Counter(state for entry in entries for state in entry.states.values())
     for entry in entries:
         lease = entry.lease
@@ -104,9 +105,10 @@ def _record_held(
         # already have its result, in which case its attempts differ from those in the journal.
         if row_at_claim.attempts == entry.attempts[row.message_id]:
             result = _get_result(delivery, entry.states[row.message_id], state_counts)
-            if result.timeout and (known := stuck.get(row.message_id)):
-                result.failure = known.failure
-                delivery.scopes, delivery.event_type = known.delivery.scopes, known.delivery.event_type
+            if result.timeout and (stuck_handler := stuck.get(row.message_id)):
+                result.failure = stuck_handler.failure
+                delivery.scopes = stuck_handler.delivery.scopes
+                delivery.event_type = stuck_handler.delivery.event_type
             counter.add(record.save([result]))
 
 

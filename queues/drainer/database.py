@@ -23,6 +23,12 @@ from queues.drainer.delivery import running_delivery
 from queues.workers.connections import IDLE_SECONDS, count_handler_connections
 
 MAX_TIMEOUT_MS = 2**31 - 1
+"""The largest `statement_timeout` that PostgreSQL accepts."""
+
+_CONNECTION_EXCEPTION = "08"
+_OUTAGE_SQLSTATES = (_CONNECTION_EXCEPTION, "57P", "25006")
+"""Prefixes of PostgreSQL's error codes for a failed connection, a session that the server ended or refused (as in a
+shutdown), and a read-only transaction."""
 
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))
@@ -55,7 +61,10 @@ def is_connection_error(error: BaseException) -> bool:
     for exception in walk(error):
         if safe_isinstance(exception, psycopg.Error):
             is_operational = safe_isinstance(exception, psycopg.OperationalError)
-            if (get_sqlstate(exception) or ("08" if is_operational else "")).startswith(("08", "57P", "25006")):
+            sqlstate = get_sqlstate(exception)
+            if not sqlstate and is_operational:  # Without a connection, the server cannot send an error code.
+                sqlstate = _CONNECTION_EXCEPTION
+            if sqlstate and sqlstate.startswith(_OUTAGE_SQLSTATES):
                 return True
     return False
 
@@ -193,7 +202,8 @@ class Session:
         if not _in_transaction(self.connection):
             # The handler has ended the transaction. Let the check raise without the query, which would commit at once.
             self._check([])
-        time_limit = f"SET LOCAL statement_timeout = {min(round(max(seconds, 1) * 1000), MAX_TIMEOUT_MS)}"
+        timeout_ms = min(round(max(seconds, 1) * 1000), MAX_TIMEOUT_MS)
+        time_limit = f"SET LOCAL statement_timeout = {timeout_ms}"
         return self._check([time_limit, *self._list_resets(is_shared=False)], query)
 
     def _list_resets(self, *, is_shared: bool) -> list[str]:

@@ -243,7 +243,8 @@ class Delivery:
         if verdict.counters.is_suspect:
             result.delay = timedelta(0)  # The message is probably not at fault, so it gets no backoff.
         if verdict.step is Step.DEAD_LETTER:
-            result.cause, result.reason = verdict.cause, FailureReason.LEASE_EXPIRED
+            result.cause = verdict.cause
+            result.reason = FailureReason.LEASE_EXPIRED
             result.failure = Failure(message=WORKER_LOST_MESSAGE)
             result.last_error = self.body.error if self.body else None
         return result

@@ -77,9 +77,13 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
     """Return the bodies of claimed messages by position, so that publishing one needs no query of its own."""
     bodies = load_bodies(source, [row.message_id for row in rows])
     cycles = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
-    if source != OUTBOX or not cycles or not (store := dead_letter_store()):
+    if source != OUTBOX or not cycles:
         return bodies
-    recoveries = store.load_recoveries(list(cycles.values()), tuning.CLAIM_BYTES // tuning.CLAIM_BATCH)
+    store = dead_letter_store()
+    if not store:
+        return bodies
+    max_bytes = tuning.CLAIM_BYTES // tuning.CLAIM_BATCH
+    recoveries = store.load_recoveries(list(cycles.values()), max_bytes)
     for position in bodies.keys() & cycles.keys():
         bodies[position] = bodies[position]._replace(recovery=recoveries.get(cycles[position]))
     return bodies
@@ -87,8 +91,11 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
 
 def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     """Return the call that delivers a message, or its result if the handler must not be called."""
-    row, handler, queue = delivery.row, delivery.handler, delivery.lease.queue
-    body = delivery.body = delivery.body or load_messages(queue.source, [row]).get(row.position)
+    row = delivery.row
+    handler = delivery.handler
+    queue = delivery.lease.queue
+    body = delivery.body or load_messages(queue.source, [row]).get(row.position)
+    delivery.body = body
     if body is None:  # An operator has removed the message.
         return delivery.released()
     if delivery.is_redelivery and delivery.counters.needs_isolation:
@@ -202,7 +209,8 @@ def _reject_exhausted(delivery: Delivery, body: Body) -> Result:
 
 
 def _build_message(delivery: Delivery, body: Body, message_type: str) -> Message:
-    row, limits = delivery.row, conf().payload_limits()
+    row = delivery.row
+    limits = conf().payload_limits()
     metadata = read_metadata(body.metadata, limits.max_depth)
     return Message(
         id=body.event_id or row.message_id,

@@ -261,7 +261,8 @@ class JobRunner:
         context.run(calling.deadline_getter.set, lambda: delivery.deadline)
         context.run(running_delivery.set, delivery)
         counts.watch_logging()
-        delivery.thread_id, delivery.scopes = threading.get_ident(), sentry.fork_scopes()
+        delivery.thread_id = threading.get_ident()
+        delivery.scopes = sentry.fork_scopes()
         try:
             returned = context.run(sentry.isolate(call_or_result, delivery.scopes))
         except Exception as error:

@@ -35,7 +35,8 @@ class RecentUsage:
     def measure(self, lanes: Iterable[Lane]) -> None:
         """Add the time since the previous call to the lanes, once for each of their worker threads."""
         now = time.monotonic()
-        elapsed, self._measured_at = now - self._measured_at, now
+        elapsed = now - self._measured_at
+        self._measured_at = now
         for lane in lanes:
             if lane.workers:
                 seconds = self._get_seconds(lane) + elapsed * len(lane.workers)

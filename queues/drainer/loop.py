@@ -252,7 +252,8 @@ class ThreadedDrain(Drain):
     def fail(self, error: BaseException) -> None:
         """Stop claiming. Unless it can resume, the loop raises the error when the running handlers have finished."""
         if self.error is None:
-            self.error, self.failed_at = error, time.monotonic()
+            self.error = error
+            self.failed_at = time.monotonic()
         # A pool can time out because the server has no free connection. The drain loop must then keep its own.
         if not isinstance(error.__cause__, PoolTimeout):
             if isinstance(error, Error):
@@ -294,7 +295,8 @@ class ThreadedDrain(Drain):
             self.schedule_lane(lane)
 
         if self.isolated_jobs and not self.worker_count and not self.error:
-            lane, jobs = self.isolated_jobs[0].claim.lane, deque(self.isolated_jobs)
+            lane = self.isolated_jobs[0].claim.lane
+            jobs = deque(self.isolated_jobs)
             self.isolated_jobs = []
             self.isolated_worker = self.start_worker(lane, self.create_worker(lane, jobs).run_alone)
 
@@ -305,7 +307,8 @@ class ThreadedDrain(Drain):
         job_requests = [lane.job_requests.popleft() for _ in range(len(lane.job_requests))]
         if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers + len(job_requests))):
             self.fill_lane(lane, limit)
-        for _ in range(min(idle_workers, len(lane.ready) - len(job_requests))):
+        jobs_without_worker = len(lane.ready) - len(job_requests)
+        for _ in range(min(idle_workers, jobs_without_worker)):
             self.start_worker(lane, self.create_worker(lane, lane.ready).run)
         for request in job_requests:
             request.set()

@@ -39,10 +39,10 @@ class Report:
 
 def prepare(results: Iterable[Result]) -> list[Report]:
     """Return a report for each result that uses an attempt or makes a dead letter."""
-    return [Report(result, _mask_failure(result)) for result in results if _is_failure(result)]
+    return [Report(result, _mask_failure(result)) for result in results if _should_report(result)]
 
 
-def _is_failure(result: Result) -> bool:
+def _should_report(result: Result) -> bool:
     if result.kind not in _FAILED:
         return False
     if result.cause and dead_letter_store():
@@ -106,7 +106,9 @@ def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> Non
 
 def _get_fields(result: Result) -> dict[str, str]:
     """Return the facts that become attributes of the log record and tags of the event."""
-    delivery, row, queue = result.delivery, result.delivery.row, result.delivery.lease.queue
+    delivery = result.delivery
+    row = delivery.row
+    queue = delivery.lease.queue
     fields = {
         "source": queue.source,
         "message_id": row.message_id,

@@ -204,7 +204,8 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
 
 def _build_retry(result: Result) -> dict[str, Any]:
     """Return the new column values of a message that stays in its queue, as `sql/outcomes.sql` expects them."""
-    row, handler = result.delivery.row, result.delivery.handler
+    row = result.delivery.row
+    handler = result.delivery.handler
     counters = result.counters
     delay = _choose_delay(result, failures=counters.used)
     # `ClaimedMessage.counters` reads this reason back as `has_crashed`.
@@ -250,7 +251,10 @@ def write_log(results: Sequence[Result]) -> None:
     source = results[0].delivery.lease.queue.source
     mode = conf().log_mode(source)
     entries = [_build_log_entry(source, result) for result in results if _should_log(result, mode)]
-    if entries and fetch_value("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)]) < 0:
+    if not entries:
+        return
+    has_failed = fetch_value("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)]) < 0
+    if has_failed:
         log.error("delivery_log_not_written", source=source, entries=len(entries))
 
 
@@ -266,7 +270,9 @@ def _should_log(result: Result, mode: str) -> bool:
 
 
 def _build_log_entry(source: str, result: Result) -> dict[str, Any]:
-    row, started_at, failure = result.delivery.row, result.delivery.started_at, result.failure
+    row = result.delivery.row
+    started_at = result.delivery.started_at
+    failure = result.failure
     if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
         # Secrets can be recognised only while the message exists, and the log outlives the message.
         failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])

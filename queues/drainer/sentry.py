@@ -29,7 +29,9 @@ class Scopes(NamedTuple):
 
 def _get_sdk() -> Any:
     sdk = sys.modules.get("sentry_sdk")
-    return sdk if hasattr(sdk, "isolation_scope") and sdk and sdk.get_client().is_active() else None
+    if sdk is None or not hasattr(sdk, "isolation_scope"):  # Version 2 added `isolation_scope`.
+        return None
+    return sdk if sdk.get_client().is_active() else None
 
 
 def fork_scopes(parent: Scopes | None = None) -> Scopes | None:
@@ -101,7 +103,10 @@ def _parse_exception(text: str) -> dict[str, Any]:
             frames.append({**position, "in_app": is_application_file(file)})
         elif frames and line.startswith("    "):
             frames[-1].setdefault("context_line", line)
-    return _parse_summary("\n".join(lines)) | ({"stacktrace": {"frames": frames}} if frames else {})
+    exception = _parse_summary("\n".join(lines))
+    if frames:
+        exception["stacktrace"] = {"frames": frames}
+    return exception
 
 
 def _parse_summary(summary: str) -> dict[str, Any]:

@@ -79,7 +79,9 @@ def _describe_stack(delivery: Delivery, thread_id: int | None) -> Failure:
     """Return the failure of an overdue handler, with a traceback that ends at the line that its thread is running."""
     frame = sys._current_frames().get(thread_id or 0)
     stack = list(walk_stack(frame))[::-1] if frame else []
-    callers = list(dropwhile(lambda entry: entry[0].f_code.co_name != "call_handler", stack)) or stack
+    # Each entry is (frame, line number). Leave out the frames before `JobRunner.call_handler`, if it is there.
+    handler_stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "call_handler", stack))
+    callers = handler_stack or stack
     return attribution(TimeLimitExceeded(dispatch.get_time_limit(delivery.handler)), callers=callers)
 
 

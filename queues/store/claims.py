@@ -184,7 +184,9 @@ class Lease:
 
         It has no parameters, so it can share a round trip with other statements.
         """
-        source, token, streams = self.queue.source, f"'{self.token}'", "NULL"
+        source = self.queue.source
+        token = f"'{self.token}'"
+        streams = "NULL"
         if stream_ids:
             streams = f"queues_lock_streams_{source}({quote(self.queue.name)}, {token}, '{uuid_array(stream_ids)}')"
         changes = quote(json.dumps(retries)) if retries else "'[]'"

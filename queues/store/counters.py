@@ -40,7 +40,8 @@ def get_counters() -> Mapping[str, Counters]:
     """Return the exact counters of each source, including deltas that have not been rolled up."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT * FROM queues_source_counters()")
-        names = [column.name for column in cursor.description[1:]]
+        _source_column, *counter_columns = cursor.description
+        names = [column.name for column in counter_columns]
         counters = {source: Counters(**dict(zip(names, values, strict=True))) for source, *values in cursor.fetchall()}
     return {source: counters.get(source, Counters()) for source in SOURCES}
 

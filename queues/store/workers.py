@@ -32,7 +32,8 @@ ON CONFLICT (instance_id) DO UPDATE
 
 def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: RunningMessage | None = None) -> None:
     """Create or update a process's row. `queues.workers.heartbeat` documents the metadata."""
-    message, seconds = None, 0.0
+    message = None
+    seconds = 0.0
     if running:
         message = json.dumps({"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt})
         seconds = running.seconds
