@@ -24,14 +24,18 @@ def delete_expired() -> int:
     store = dead_letter_store()
     is_queued = Exists(InboxMessage.objects.filter(pk=OuterRef("pk")))
     expired = SeenMessage.objects.filter(first_seen_at__lt=Now() - timedelta(days=days)).order_by("first_seen_at", "pk")
-    remaining, deleted = expired, 0
+    remaining = expired
+    deleted = 0
     for _ in range(MAX_PAGES):
         page = list(remaining.values_list("first_seen_at", "pk")[:PAGE_SIZE])
         if not page:
             break
         ids = [message_id for _, message_id in page]
-        dead_ids = store.find_unrecovered(INBOX, ids) | store.find_unrecovered(BROKER, ids) if store else set()
-        deleted += SeenMessage.objects.filter(~is_queued, pk__in=set(ids) - dead_ids).delete()[0]
+        deletable_ids = set(ids)
+        if store:
+            deletable_ids -= store.find_unrecovered(INBOX, ids) | store.find_unrecovered(BROKER, ids)
+        count, _by_model = SeenMessage.objects.filter(~is_queued, pk__in=deletable_ids).delete()
+        deleted += count
         seen_at, last_id = page[-1]
         remaining = expired.filter(first_seen_at__gte=seen_at).exclude(first_seen_at=seen_at, pk__lte=last_id)
     return deleted

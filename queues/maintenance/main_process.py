@@ -38,8 +38,10 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
             recover_crashed_drains()  # The journals are on this host.
             if not receives_ticks:  # The worker that does may be stopped, or may not exist.
                 polling.wake_due_sources(sources)
-            elif time.monotonic() >= check_beat_at and not _stand_in_for_beat():
-                check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
+            elif time.monotonic() >= check_beat_at:
+                is_beat_late = _stand_in_for_beat()
+                if not is_beat_late:  # While beat is late, every iteration sends a tick.
+                    check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
         time.sleep(conf().poll_interval_seconds)
 
 

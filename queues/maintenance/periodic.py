@@ -84,7 +84,9 @@ class PeriodicJobState:
         if not self.is_enabled:
             return None
         due_at = self.row.due_at or self._get_time_after(self.row.started_at)
-        return min(due_at, self.now) if due_at and self.is_needed else due_at
+        if due_at and self.is_needed:
+            return min(due_at, self.now)
+        return due_at
 
     @property
     def overdue(self) -> timedelta:
@@ -95,36 +97,33 @@ class PeriodicJobState:
     def _get_time_after(self, last_run_at: datetime | None) -> datetime | None:
         if self.timetable:
             return self.timetable.get_next_time(last_run_at, since=self.row.created_at, now=self.now)
-        return last_run_at + timedelta(seconds=self.job.seconds) if last_run_at else self.row.created_at
+        if last_run_at is None:
+            return self.row.created_at
+        return last_run_at + timedelta(seconds=self.job.seconds)
 
 
 def get_periodic_jobs() -> list[PeriodicJob]:
     """Return the periodic work of all apps."""
-    return [work for provider in PROVIDERS for work in provider()]
+    return [job for provider in PROVIDERS for job in provider()]
 
 
 def create_rows() -> None:
     """Create the missing rows. New work is due at once, unless its beat entry has a crontab."""
-    DueWork.objects.bulk_create([DueWork(name=work.name) for work in get_periodic_jobs()], ignore_conflicts=True)
+    DueWork.objects.bulk_create([DueWork(name=job.name) for job in get_periodic_jobs()], ignore_conflicts=True)
 
 
-def get_states(works: Sequence[PeriodicJob] | None = None) -> list[PeriodicJobState]:
+def get_states(jobs: Sequence[PeriodicJob] | None = None) -> list[PeriodicJobState]:
     """Return the state of each piece of work that has a row. Makes one query, and one for each beat entry."""
-    works = get_periodic_jobs() if works is None else works
-    conditions = [When(Q(name=work.name) & work.is_needed(), then=True) for work in works if work.is_needed]
+    jobs = get_periodic_jobs() if jobs is None else jobs
+    conditions = [When(Q(name=job.name) & job.is_needed(), then=True) for job in jobs if job.is_needed]
     queryset = DueWork.objects.annotate(now=Now(), is_needed=Case(*conditions, default=False))
     rows = {row.name: row for row in queryset}
-    return [
-        PeriodicJobState(
-            job=work,
-            row=row,
-            now=row.now,
-            is_needed=row.is_needed,
-            timetable=schedule.get_timetable(work.entry) if work.entry else None,
-        )
-        for work in works
-        if (row := rows.get(work.name))
-    ]
+    states = []
+    for job in jobs:
+        if row := rows.get(job.name):
+            timetable = schedule.get_timetable(job.entry) if job.entry else None
+            states.append(PeriodicJobState(job=job, row=row, now=row.now, is_needed=row.is_needed, timetable=timetable))
+    return states
 
 
 def make_due(name: str) -> None:
@@ -142,15 +141,15 @@ def find_due(
         beside_handlers: This process is running handlers, which would be blamed if the work killed it.
         everything: Also return enabled work that is not due, and keep the order in which the apps list it.
     """
-    works = [
-        work
-        for work in get_periodic_jobs()
-        if celery_queues is None or work.role is None or conf().get_celery_queue(work.role) in celery_queues
+    jobs = [
+        job
+        for job in get_periodic_jobs()
+        if celery_queues is None or job.role is None or conf().get_celery_queue(job.role) in celery_queues
     ]
-    states = get_states(works)
-    if len(states) < len(works):
+    states = get_states(jobs)
+    if len(states) < len(jobs):
         create_rows()
-        states = get_states(works)
+        states = get_states(jobs)
     states = [state for state in states if state.is_enabled and not state.is_running]
     if beside_handlers:
         states = [state for state in states if state.interruptions < MAX_INTERRUPTIONS]

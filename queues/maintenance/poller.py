@@ -79,7 +79,7 @@ def finish_background_polls(thread: Future[None], celery_queues: Collection[str]
     receives_ticks = schedule.get_tick().queue in celery_queues
     if not receives_ticks and _is_poll_due():
         _poll(celery_queues)  # There may be no worker that receives the ticks.
-    _wait_for_work(celery_queues)
+    _wait_for_periodic_jobs(celery_queues)
 
 
 def _is_poll_due() -> bool:
@@ -89,7 +89,7 @@ def _is_poll_due() -> bool:
 def _poll_and_wait(task: Task) -> None:
     celery_queues = get_celery_queues(task)
     _poll(celery_queues)
-    _wait_for_work(celery_queues)
+    _wait_for_periodic_jobs(celery_queues)
 
 
 def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:
@@ -97,8 +97,8 @@ def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> 
         with connect_for_short_queries():
             with log_failure():  # The periodic work must still run, so that an alert can report the stalled queues.
                 polling.wake_due_sources(set(SOURCES).difference(draining))
-            due_work = periodic.find_due(celery_queues, beside_handlers=bool(draining))
-        runner.start_runs(due_work)
+            due_jobs = periodic.find_due(celery_queues, beside_handlers=bool(draining))
+        runner.start_runs(due_jobs)
     merging.since_poll.restart()
 
 
@@ -111,7 +111,7 @@ def log_failure() -> Iterator[None]:
         log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, OperationalError))
 
 
-def _wait_for_work(celery_queues: Collection[str]) -> None:
+def _wait_for_periodic_jobs(celery_queues: Collection[str]) -> None:
     """Wait for the periodic work of this process, which may exit after its task, and keep polling meanwhile.
 
     Work that has overrun its time continues in the background.
@@ -119,7 +119,8 @@ def _wait_for_work(celery_queues: Collection[str]) -> None:
     seconds = runner.get_patience()
     deadline = time.monotonic() + seconds
     while (runs := runner.get_unfinished(seconds)) and time.monotonic() < deadline:
-        if not wait(runs, timeout=1).not_done:
+        still_running = wait(runs, timeout=1).not_done
+        if not still_running:
             return
         if _is_poll_due() and not shutdown.is_requested():
             _poll(celery_queues)

@@ -71,13 +71,13 @@ def wake(source: str) -> None:
 
     That request may have been lost, so it is repeated at growing intervals: half of the wait so far.
     """
-    if execute(_RECORD_WAKEUP, [_get_name(source), MAX_RESEND_DELAY]):
+    if execute(_RECORD_WAKEUP, [_get_wakeup_name(source), MAX_RESEND_DELAY]):
         wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], args=(source, True)))
 
 
 def acknowledge(source: str) -> None:
     """Let `wake` send its next request at once."""
-    PendingWakeup.objects.filter(name=_get_name(source)).delete()
+    PendingWakeup.objects.filter(name=_get_wakeup_name(source)).delete()
 
 
 def _has_free_worker(source: str) -> bool:
@@ -85,6 +85,6 @@ def _has_free_worker(source: str) -> bool:
     return ServiceInstance.objects.live().filter(service_name=conf().service, metadata__contains=metadata).exists()
 
 
-def _get_name(source: str) -> str:
+def _get_wakeup_name(source: str) -> str:
     # Services that share the database can have their own brokers and queues.
     return f"{conf().service} {wakeups.DRAIN_WAKEUPS[source].queue} {source}"

@@ -173,10 +173,10 @@ def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -
 
 def _run_without_renewals(waiting: deque[PeriodicJobState], runs: Runs) -> None:
     """Run work on the connection that renews leases. Long leases keep other processes from taking over meanwhile."""
-    slow_work = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
-    slow_work.update(lease_expiry=Now() + UNRENEWED_LEASE)
+    running_jobs = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
+    running_jobs.update(lease_expiry=Now() + UNRENEWED_LEASE)
     _run_each(waiting, runs, lease=UNRENEWED_LEASE)
-    slow_work.update(lease_expiry=Now() + LEASE)
+    running_jobs.update(lease_expiry=Now() + LEASE)
 
 
 def _take_each(waiting: deque[PeriodicJobState]) -> Iterator[PeriodicJobState]:
@@ -191,7 +191,10 @@ def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta 
         name = state.job.name
         result = RunResult(Outcome.ALREADY_STARTED)
         entry = (runs[name], time.monotonic())
-        if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
+        # `setdefault` atomically registers the run, unless this process is already running the job. Otherwise a job
+        # that hangs would take one thread after another.
+        is_registered = _running.setdefault(name, entry) is entry
+        if is_registered:
             try:
                 result = _run(state, lease or LEASE)
             except Exception as error:
@@ -203,21 +206,23 @@ def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta 
 
 def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     """Take the lease, run the work and record the result."""
-    work, started_at = state.job, state.now
-    rows = DueWork.objects.filter(name=work.name)
+    job = state.job
+    started_at = state.now
+    rows = DueWork.objects.filter(name=job.name)
     # Compare-and-swap: an update of `unchanged` matches no row if another process has started the work since the poll.
     unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
-    next_at = None if work.entry else started_at + timedelta(seconds=work.seconds)
-    ended = {"lease_expiry": None, "interruptions": 0}
-    succeeded = {"error": "", "succeeded_at": Now()}
-    if work.only_if_needed and not state.is_needed:
-        if unchanged.update(started_at=started_at, due_at=next_at, **ended, **succeeded):
+    next_at = None if job.entry else started_at + timedelta(seconds=job.seconds)
+    end_fields = {"lease_expiry": None, "interruptions": 0}
+    success_fields = {"error": "", "succeeded_at": Now()}
+    if job.only_if_needed and not state.is_needed:
+        if unchanged.update(started_at=started_at, due_at=next_at, **end_fields, **success_fields):
             return RunResult(Outcome.SUCCEEDED)
         return RunResult(Outcome.ALREADY_STARTED)
     # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
-    if not unchanged.update(
+    has_lease = unchanged.update(
         started_at=started_at, due_at=started_at, lease_expiry=Now() + lease, interruptions=state.interruptions
-    ):
+    )
+    if not has_lease:
         return RunResult(Outcome.ALREADY_STARTED)
     leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
     has_ended = threading.Event()
@@ -225,12 +230,12 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     result = RunResult(Outcome.SUCCEEDED)
     has_more = False
     try:
-        has_more = work.function() is True
+        has_more = job.function() is True
     except NothingDone:
         leased.update(due_at=next_at, lease_expiry=None)
         return RunResult(Outcome.NOTHING_DONE)
     except BaseException as exception:  # A connector may raise SystemExit.
-        result = _report_failure(work.name, exception)
+        result = _report_failure(job.name, exception)
     finally:
         has_ended.set()
 
@@ -238,11 +243,11 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
     requested_or_next = Case(When(due_at__gt=started_at, then="due_at"), default=Value(next_at))
     due_at = Now() if has_more else requested_or_next
     if result.outcome is Outcome.FAILED:
-        leased.update(due_at=due_at, error=result.error, **ended)
+        leased.update(due_at=due_at, error=result.error, **end_fields)
     else:
-        leased.update(due_at=due_at, **ended, **succeeded)
+        leased.update(due_at=due_at, **end_fields, **success_fields)
     if has_more:
-        wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=work.role or schedule.get_tick().role))
+        wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=job.role or schedule.get_tick().role))
     return result
 
 

@@ -34,8 +34,8 @@ def find_missing_routes() -> list[str]:
 def find_missing_handlers() -> list[str]:
     """Return the types of queued inbox messages that neither this build nor a worker of another service handles."""
     renames.load()
-    code = KnownHandlers(ServiceInstance.objects.live().exclude(service_name=conf().service), include_own=True)
-    return [message_type for message_type in _list_lanes(INBOX, "message_type") if message_type not in code.types]
+    handlers = KnownHandlers(ServiceInstance.objects.live().exclude(service_name=conf().service), include_own=True)
+    return [message_type for message_type in _list_lanes(INBOX, "message_type") if message_type not in handlers.types]
 
 
 def delete_unused_circuits() -> None:
