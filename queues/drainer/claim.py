@@ -24,7 +24,13 @@ log = get_logger(__name__)
 
 
 def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, journal_directory: Path) -> list[Job]:
-    """Claim up to `limit` messages under a new lease. Return their jobs, oldest first."""
+    """Claim up to `limit` messages of a lane under a new lease, and return them divided into jobs, oldest first.
+
+    Args:
+        kind: Whether to claim streams or unordered messages.
+        per_stream: The maximum number of messages from one stream.
+        journal_directory: The drain's crash journal, in which the claim gets a file.
+    """
     lease = Lease(lane.queue, uuid4())
     journal = ClaimJournal(journal_directory, lease)
     rows = lease.claim(
@@ -37,6 +43,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
         after=lane.last_claimed,
     )
     if kind is ClaimKind.UNORDERED:
+        # After a full batch, the next claim continues from its last row. Otherwise it starts from the oldest row again.
         lane.last_claimed = rows[-1] if len(rows) == limit else None
     if not rows:
         journal.delete()
@@ -50,7 +57,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     except Error as error:
         if not connection.is_usable():
             raise
-        # Loading them separately confines the error to the message that causes it.
+        # Each body is then loaded when its message starts, which confines the error to the message that causes it.
         log.warning("bodies_not_prefetched", queue=lane.queue.name, error=str(error))
         bodies = {}
 
@@ -76,7 +83,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
 
 
 def _report_lost_attempts(deliveries: list[Delivery]) -> None:
-    """Report the attempts that an earlier worker started but never finished.
+    """Log a failure for each claimed message whose previous attempt was started by a worker that then crashed.
 
     A message that is about to be dead-lettered is left out, because dead-lettering reports it.
     """
@@ -90,14 +97,19 @@ def _report_lost_attempts(deliveries: list[Delivery]) -> None:
 
 
 def _divide_into_jobs(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
-    """Create one job per stream or unordered message, or per commit batch if the handler uses `batch_commit`."""
-    # The messages of a stream share one sequence. Each unordered message has its own, under its index.
+    """Divide a claim's messages into jobs: one job for each stream, and one for each unordered message.
+
+    If the handler uses `batch_commit`, several of these are combined into one job, so that they can share a
+    transaction. A message that must run alone after a crash is never combined with other streams or unordered messages.
+    """
+    # Group the messages by stream. An unordered message has no stream, so its index gives it a group of its own.
     sequences: dict[object, list[Delivery]] = defaultdict(list)
     for delivery in deliveries:
         sequences[delivery.row.stream_id or delivery.index].append(delivery)
 
     batch_size = 1
     if claim.lane.handler and claim.lane.handler.batch_commit:
+        # Keep the batches small enough that each of the lane's worker threads gets one.
         batch_size = min(conf().commit_batch_size, math.ceil(len(deliveries) / claim.lane.concurrency))
 
     jobs: list[Job] = []

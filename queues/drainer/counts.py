@@ -1,4 +1,8 @@
-"""Count the outcomes of each handler and destination, and save them with the heartbeats."""
+"""Count the successes and failures of each handler and outbox destination.
+
+A drain counts in memory, and passes the counts to the dead-letter store whenever it sends a heartbeat. A handler that
+logs an error but returns normally is counted separately, so this module also watches the log records.
+"""
 
 import logging
 import time
@@ -20,7 +24,7 @@ _FAILED_ATTEMPTS = (OutcomeKind.FAILURE, OutcomeKind.TERMINAL, OutcomeKind.UNCON
 
 
 def watch_logging() -> None:
-    """Make each logged error set `has_logged_error` on the `running_delivery` of its context."""
+    """Start watching log records, so that an error which a handler logs sets `Delivery.has_logged_error`."""
     RecordFactory.install()
 
 
@@ -33,14 +37,20 @@ RecordFactory.listeners.append(_note_error)
 
 
 def _get_count_names(result: Result) -> Iterator[str]:
-    """Yield the names of the counts to which a result adds."""
+    """Yield the name of each count that `result` increments.
+
+    - "failed_attempts": an attempt failed.
+    - "failed": the message became a dead letter.
+    - "logged_error": the handler returned normally, but logged an error.
+    - "succeeded": any other success, except an event that a perspective skipped.
+    """
     delivery = result.delivery
     if result.kind in _FAILED_ATTEMPTS and (result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST):
         yield "failed_attempts"
     if result.cause:
         yield "failed"
     elif result.kind is OutcomeKind.SUCCESS and not result.skip_reason:
-        # The errors that a transport logs are not the application's.
+        # Errors that are logged during a publish come from the transport, not from the application, so ignore them.
         if delivery.has_logged_error and delivery.lease.queue.source != OUTBOX:
             yield "logged_error"
         else:
@@ -48,7 +58,11 @@ def _get_count_names(result: Result) -> Iterator[str]:
 
 
 class HandlerCounter:
-    """Counts by source, and by message type, destination or perspective. Skipped events do not count."""
+    """Accumulates the outcomes of a drain in memory, until `save` is called.
+
+    `counts[source][lane][name]` is a number of outcomes. The lane is a message type, destination or perspective, and
+    the name comes from `_get_count_names`.
+    """
 
     def __init__(self) -> None:
         self.counts: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
@@ -65,7 +79,10 @@ class HandlerCounter:
                 self.started_at = min(self.started_at or ended_at, ended_at)
 
     def save(self) -> None:
-        """Hand the counts to the store. After an error they are dropped, because they may have been added."""
+        """Pass the counts to the dead-letter store, if it supports them, and reset them.
+
+        An error is only logged. The counts are reset even then, because a retry could add them twice.
+        """
         try:
             if self.started_at and (add_counts := getattr(dead_letter_store(), "add_counts", None)):
                 for source, counts in self.counts.items():

@@ -31,13 +31,14 @@ class State(IntEnum):
     IDLE = ord(".")
     """Not started, or already recorded in the database."""
     STARTING = ord(">")
-    """The attempt has had no effect: its start is being recorded, or its connector was not ready."""
+    """The attempt has had no effect yet. Either its start is being saved in the database, or the message is a recovery
+    whose connector was not ready to send it."""
     RUNNING = ord("R")
     """The message's own code is running, so the message may be the cause of a crash."""
     UNRECORDED = ord("N")
     """The attempt has ended, and its result has yet to be recorded."""
     UNCONFIRMED = ord("?")
-    """A publish has ended without a confirmation, which has yet to be recorded. It may have been delivered."""
+    """A publish got no confirmation, so the message may have been delivered. That result has yet to be recorded."""
     SUCCEEDED = ord("S")
     """A non-atomic handler has returned, and the message has yet to be acknowledged."""
     UNCOMMITTED = ord("U")
@@ -47,7 +48,10 @@ class State(IntEnum):
 
 
 class ClaimJournal:
-    """The file of one claim. It is created before the claim, so that the lease token is never lost."""
+    """The journal file of one claim, which holds the `State` of each claimed message.
+
+    The file is created before the messages are claimed, so that crash recovery always knows the lease token.
+    """
 
     def __init__(self, directory: Path, lease: Lease) -> None:
         self.path = directory / str(lease.token)
@@ -90,13 +94,16 @@ def get_boot_id() -> str:
 
 
 def is_from_earlier_boot(directory: Path) -> bool:
-    """Return True if a journal is from before a restart of the host, which may have lost its latest states."""
+    """Return True if the host has restarted since a journal was created, so that its latest writes may be lost."""
     return get_boot_id() not in directory.name
 
 
 @contextmanager
 def open_journal(root: Path, instance_id: UUID) -> Iterator[Path]:
-    """Create and lock the directory of a drain. If the block raises, leave it for crash recovery."""
+    """Create, lock and yield the journal directory of a drain, and delete it afterwards.
+
+    If the `with` block raises, the directory is unlocked but kept, so that crash recovery processes it.
+    """
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     # The directory gets its final name only when it is locked. Otherwise it could be mistaken for an abandoned one.
     temporary = root / f"{instance_id}_{uuid4().hex}{get_boot_id()}"
@@ -116,7 +123,10 @@ def _get_instance_id(directory: Path) -> UUID:
 
 
 def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
-    """Yield the instance ID and directory of each crashed drain, locked until the next iteration."""
+    """Yield the instance ID and journal directory of each crashed drain.
+
+    Each directory stays locked until the caller asks for the next, so that only one process recovers it.
+    """
     for directory in sorted(root.glob("*_*.journal")):
         try:
             descriptor = os.open(directory, os.O_RDONLY)
@@ -124,10 +134,11 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
             continue
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # A journal can acknowledge messages, so one that another user has written is not trusted.
+            # Another process may have recovered and deleted the directory meanwhile. Also skip the journals of other
+            # system users, because a forged journal could get messages deleted as successful.
             if directory.exists() and os.fstat(descriptor).st_uid == os.geteuid():
                 yield _get_instance_id(directory), directory
-        except BlockingIOError:
+        except BlockingIOError:  # The drain is still running, or another process is recovering it.
             continue
         finally:
             fcntl.flock(descriptor, fcntl.LOCK_UN)  # A process that was forked meanwhile would keep the lock.
@@ -136,7 +147,10 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
 
 @dataclass(frozen=True)
 class JournalEntry:
-    """A claim read from the journal. `states` is empty if the process exited before it had written the messages."""
+    """One claim, as read back from its journal file. The dictionaries are keyed by message ID.
+
+    `states` is empty if the process exited before it had written the list of messages.
+    """
 
     lease: Lease
     instance_id: UUID

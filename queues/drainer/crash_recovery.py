@@ -1,6 +1,10 @@
-"""Record the messages that a crashed drainer on this host had claimed, without waiting for their leases to expire.
+"""Clean up after a drainer that crashed on this host, without waiting for its leases to expire.
 
-If the journal is lost with the host, the next claim after the lease expires treats the messages as suspects instead.
+The drainer's crash journal (see `crash_journal`) says how far each claimed message had got. Messages that had started
+get a result, which `_get_result` chooses, and the others are released.
+
+If the journal is lost with the host, the leases expire instead. The next claim then treats the messages as suspects,
+which may have caused the crash and so run alone.
 """
 
 import shutil
@@ -31,18 +35,24 @@ from queues.store.claims import ClaimedMessage, Lease
 log = get_logger(__name__)
 
 MAX_JOURNAL_AGE_SECONDS = 3600
-"""A journal that fails outside an outage is discarded at this age. Its messages are recovered by lease expiry."""
+"""A journal that cannot be processed is deleted at this age, unless the database is down. Its leases then expire."""
 
 
 class StuckHandler(NamedTuple):
-    """An overdue handler's stack trace and delivery, which only its own process knows."""
+    """The details of a handler that exceeded its time limit, which the journal does not hold.
+
+    The watchdog passes these to `recover_journal` before it ends the process. `failure` has the handler's stack trace.
+    """
 
     failure: Failure
     delivery: Delivery
 
 
 def recover_crashed_drains() -> None:
-    """Process and delete every abandoned journal. A journal that fails is logged and kept for the next drain."""
+    """Recover the messages of every crashed drain on this host, and delete its journal.
+
+    If a journal cannot be processed, the error is logged and the journal is kept for another try.
+    """
     for instance_id, directory in iter_abandoned(conf().journal_dir):
         try:
             recover_journal(directory)
@@ -58,9 +68,12 @@ def recover_crashed_drains() -> None:
 
 
 def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None = None) -> None:
-    """Record the started messages of a journal and release the others.
+    """Record a result for each message that a drain's journal shows as started, and release the other messages.
 
     This can be repeated after an interruption: it only changes messages that are still held under their lease.
+
+    Args:
+        stuck: The handlers that exceeded their time limit, by message ID, if the drain's own process is the caller.
     """
     entries = read_entries(directory)
     counter = HandlerCounter()
@@ -68,8 +81,8 @@ def recover_journal(directory: Path, stuck: Mapping[UUID, StuckHandler] | None =
     for entry in entries:
         lease = entry.lease
         if is_from_earlier_boot(directory) and _may_have_started_unrecorded(entry):
-            continue  # Its lease has to expire.
-        if not entry.states:
+            continue  # The journal cannot be trusted, so let the lease expire.
+        if not entry.states:  # The process exited during the claim, so only the lease token is known.
             lease.release_all()
             continue
         started = [message_id for message_id, state in entry.states.items() if state is not State.IDLE]
@@ -88,14 +101,20 @@ def _record_held(
     counter: HandlerCounter,
     stuck: Mapping[UUID, StuckHandler],
 ) -> None:
-    """Record a result for each started message that is still held under its lease, unless it has one."""
+    """Record a result for each message in `held` that has none yet.
+
+    Args:
+        held: The messages that had started, and that the crashed drain's lease still covers.
+        state_counts: How many messages were in each state, across all claims of the crashed drain.
+    """
     lease = entry.lease
     crashed_worker = workers.load_identity(entry.instance_id)
     for row in held:
         handler = dispatch.get_handler(lease.queue, row.lane)
         limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
         if handler is None:
-            # The drainer belonged to another service or build. Its next claim applies the handler's own limits.
+            # The crashed drainer belonged to another service or build, so the limits are unknown here. The next drainer
+            # that claims the message applies them.
             limits = RetryLimits(max_attempts=None, max_delays=None)
         row_at_claim = row
         if row.was_started:  # The row already includes this attempt, and the result would count it again.
@@ -113,14 +132,18 @@ def _record_held(
 
 
 def _record_late_publishes(entry: JournalEntry, lost: set[UUID]) -> None:
-    """Record the outgoing messages that were published, but are no longer held under their lease."""
+    """Record the successful publishes among `lost`, the outbox messages that the lease no longer covers."""
     for message in entry.identities:
         if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
             record.save_late_publish(message)
 
 
 def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
-    """Release the claims that a running drain has made, but never received because it lost its connection."""
+    """Release the claims that are in a running drain's journal, but not among its `known` leases.
+
+    Such a claim remains when the connection fails after PostgreSQL has committed the claim, but before the drain has
+    received the rows.
+    """
     for entry in read_entries(directory):
         if entry.lease not in known:
             entry.lease.release_all()
@@ -136,7 +159,8 @@ def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
     if not entry.states:  # Even the list of claimed messages may have been lost.
         return True
     for row in entry.lease.get_messages(entry.states):
-        is_redelivery = row.lane.startswith(CONNECTOR_PREFIX)  # See `Delivery.may_repeat`.
+        # A recovery that a connector sends to another system must not be repeated. See `Delivery.may_repeat`.
+        is_redelivery = row.lane.startswith(CONNECTOR_PREFIX)
         is_started_in_journal = entry.states[row.message_id] not in (State.IDLE, State.STARTING)
         if is_redelivery or (row.was_started and not is_started_in_journal):
             return True
@@ -144,7 +168,10 @@ def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
 
 
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
-    """Decide the outcome of a started message from its own state and those of the whole process."""
+    """Return the result for a message that was in `state` when its process exited.
+
+    `state_counts` counts the states of all the drain's messages, which show whether this message is to blame.
+    """
     if state is State.STARTING:
         return delivery.not_started()
     if state is State.SUCCEEDED:

@@ -1,4 +1,9 @@
-"""Database connections of handlers: a bounded pool, and a clean session for every message."""
+"""Manage the database connections on which handlers run.
+
+Handlers share a bounded connection pool, and one connection serves many messages. `Session` resets the connection after
+each message, so that a handler's settings do not affect the next handler. It also detects an atomic handler that has
+committed or rolled back the drainer's transaction.
+"""
 
 import math
 import threading
@@ -30,6 +35,8 @@ _OUTAGE_SQLSTATES = (_CONNECTION_EXCEPTION, "57P", "25006")
 """Prefixes of PostgreSQL's error codes for a failed connection, a session that the server ended or refused (as in a
 shutdown), and a read-only transaction."""
 
+# Generates SQL that resets all parameters, and then restores the role and the parameters that the session has set so
+# far. The result looks like: RESET ALL; SET role = 'none'; SELECT set_config('TimeZone', 'UTC', false)
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))
        || coalesce('; SELECT ' || string_agg(format('set_config(%L, %L, false)', name, setting), ', '), '')
@@ -76,16 +83,17 @@ def get_server_start() -> float:
 
 
 class PauseTimeLimitMixin:
-    """For a `DatabaseWrapper`. Stops the clock of the running handler while it waits for a connection.
+    """A `DatabaseWrapper` mixin that pauses the running handler's time limit while it waits for a connection.
 
-    A non-atomic handler connects at its first query. If the wait made it overdue, the process would exit, and that
-    would also interrupt the healthy handlers that have the connections. The pool's timeout limits the wait instead.
+    A non-atomic handler connects at its first query. If that wait exceeded the time limit, the watchdog would end the
+    process, and interrupt the healthy handlers that hold the connections. The pool's timeout limits the wait instead.
     """
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         connect = super().get_new_connection  # type: ignore[misc]
         delivery = running_delivery.get()
-        # A task that an async handler has left behind can outlive its delivery, and can run on another thread.
+        # Only the handler's own thread may pause the limit, while the handler runs. An asyncio task that the handler
+        # started inherits `running_delivery`, but can outlive the handler and can query on another thread.
         if delivery is None or delivery.deadline is None or delivery.thread_id != threading.get_ident():
             return connect(conn_params)
         remaining = delivery.deadline - time.monotonic()
@@ -119,7 +127,8 @@ def create_pooled_connection() -> Any:
         options["pool"] = {
             "min_size": 0,
             "max_size": size,
-            # The pool closes only one connection per interval, and none in the interval in which they became idle.
+            # Close all idle connections within IDLE_SECONDS. The pool closes only one per `max_idle` interval, and none
+            # in the first interval.
             "max_idle": IDLE_SECONDS / (size + 1),
             "timeout": conf().time_limit_seconds,
         }
@@ -127,7 +136,7 @@ def create_pooled_connection() -> Any:
 
 
 class Session:
-    """The default database connection of the current thread, as the drainer lends it to handlers.
+    """The current thread's default database connection, with the checks and clean-up that run around each handler.
 
     Args:
         reset_sql: The result of `build_reset_sql`.
@@ -160,7 +169,10 @@ class Session:
         return bool(stats["pool_size"] >= stats["pool_max"] and not stats["pool_available"])
 
     def release_connection(self) -> None:
-        """Return a connection that no handler has used to the pool, unless it is kept open."""
+        """Return the connection to the pool without resetting it, unless `keep_open` is set.
+
+        Call this only if no handler has used the connection since its last reset.
+        """
         if self.pooled and not self.keep_open:
             self.connection.close()
 
@@ -170,7 +182,10 @@ class Session:
             cursor.execute(f"{_SET_IN_DELIVERY}; {_SET_HANDLER_COMMITTED}")
 
     def has_handler_committed(self) -> bool:
-        """After a rollback, return True if the handler had committed. Return False if the connection cannot tell."""
+        """Return True if an atomic handler committed the drainer's transaction before it failed.
+
+        Call this after the drainer has rolled back. Returns False if the connection cannot be queried.
+        """
         raw = self.connection.connection
         if raw is None or _in_transaction(self.connection):
             return False
@@ -184,6 +199,9 @@ class Session:
     def check_transaction(self, *, is_shared: bool) -> None:
         """Verify that an atomic handler left its transaction intact, and undo its SET statements.
 
+        Args:
+            is_shared: Other messages share the transaction, because the handler uses `batch_commit`.
+
         Raises:
             TransactionMisuse: The handler closed the connection.
             Terminal: The handler committed or rolled back. A retry could repeat writes that are already committed.
@@ -192,30 +210,38 @@ class Session:
         self._check(self._list_resets(is_shared=is_shared))
 
     def check_and_query(self, query: str, *, seconds: float) -> Any:
-        """Do `check_transaction` and run a query, in one round trip. Return the query's first value.
+        """Make the checks of `check_transaction` and run `query`, in one round trip. Return the query's first value.
 
         If this raises, the caller must roll back, because the query may have run.
 
         Args:
-            seconds: The time limit of the deferred triggers, at least one second. It does not apply to the query.
+            seconds: The time limit for the deferred triggers that the handler's writes have queued. At least one second
+                is allowed. The limit does not apply to `query`.
         """
         if not _in_transaction(self.connection):
-            # The handler has ended the transaction. Let the check raise without the query, which would commit at once.
+            # The handler has ended the transaction, so `query` would be committed at once. Run the check alone, which
+            # raises.
             self._check([])
         timeout_ms = min(round(max(seconds, 1) * 1000), MAX_TIMEOUT_MS)
         time_limit = f"SET LOCAL statement_timeout = {timeout_ms}"
         return self._check([time_limit, *self._list_resets(is_shared=False)], query)
 
     def _list_resets(self, *, is_shared: bool) -> list[str]:
-        """Return the statements that undo a handler's settings. `is_shared` means that a batch shares the commit."""
+        """Return the SQL statements that undo a handler's SET statements within the open transaction.
+
+        `is_shared` means that other messages share the transaction.
+        """
         if is_shared or self.is_nested:
             # The transaction continues, and the reset also clears `queues.in_delivery`, so set that again.
             return [self.reset_sql, _SET_IN_DELIVERY]
-        # Deferred triggers must still see the handler's SET LOCAL values.
+        # Run the deferred triggers before the reset, because they must still see the handler's SET LOCAL values.
         return ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
 
     def _check(self, statements: list[str], query: str = "") -> Any:
-        """Read `queues.in_delivery`, then run `statements` and `query`, in one round trip. Return the query's value."""
+        """Run `statements` and `query` in one round trip, and raise if the handler has ended the drainer's transaction.
+
+        Returns the first value of `query`, or None without a query.
+        """
         if self.connection.connection is None or self.connection.connection.closed:
             raise TransactionMisuse("The handler closed the database connection. Register it with atomic=False.")
         with self.connection.cursor() as cursor:
@@ -230,12 +256,12 @@ class Session:
             return cursor.fetchone()[0]
 
     def check_no_transaction(self) -> None:
-        """Raise TransactionMisuse if a handler left a transaction open, so that its writes are not committed."""
+        """Raise `TransactionMisuse` if a handler has left a transaction open, because its writes would be lost."""
         if not self.is_nested and _in_transaction(self.connection):
             raise TransactionMisuse("The handler left a transaction open.")
 
     def clean_up(self) -> None:
-        """Do what Django does at the end of a request, and reset the session before the connection is reused."""
+        """Reset or replace the connection for the next message, and clean up as Django does after a request."""
         if not self.is_nested and _in_transaction(self.connection):
             self.replace_connection()
         else:
@@ -246,7 +272,10 @@ class Session:
             self.close_old_connections()
 
     def replace_connection(self) -> None:
-        """Abandon an open transaction with its connection. Django cannot leave an atomic block from outside."""
+        """Close the connection, which discards the transaction that a handler left open, and create a new one.
+
+        A rollback is not enough, because Django offers no way to exit an `atomic` block from outside.
+        """
         connection = self.connection
         if connection.connection is not None:
             connection.connection.close()
@@ -255,7 +284,10 @@ class Session:
         connections[DEFAULT_DB_ALIAS] = self.connection
 
     def reset_connection(self) -> None:
-        """Undo a handler's changes to the session. Close the connection if that fails, or if it is not kept open."""
+        """Undo a handler's changes to the database session.
+
+        The connection is closed if the reset fails. A pooled connection returns to the pool, unless `keep_open` is set.
+        """
         connection = self.connection
         if connection.connection is None:
             return

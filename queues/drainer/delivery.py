@@ -1,7 +1,8 @@
-"""A claimed message on its way through the drainer, and the result of delivering it.
+"""A claimed message (`Delivery`), and the outcome of delivering it (`Result`).
 
-The methods of `Delivery` turn what has happened into a `Result`. They get the new counters from `queues.core.attempts`,
-and add the error and the outcome for the delivery log.
+`Delivery` has one method for each way in which a delivery can end, such as `succeeded`, `failed` and `worker_lost`.
+Each returns a `Result` and writes nothing: the `record` module saves the result later. The new attempt counts come from
+`queues.core.attempts`, which also explains refunds, suspects and isolation.
 """
 
 import time
@@ -60,12 +61,14 @@ class Delivery:
         body: None until the body has been loaded.
         started_at: When the handler was called, in seconds since the epoch, or None if it was not called.
         deadline: While user code is running, the `time.monotonic()` value by which it must return.
-        may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
+        may_have_secrets: False if `check_for_secrets` has found no secret in the message, so none can be in its error.
         runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
         has_logged_error: An error was logged while the handler was running.
         event_type: The type of a perspective's event, once its body has been read.
-        headers: The headers of the message, or of a hook's letter. Cleared when the handler starts, to save memory.
-        hide_secrets: For a dead-letter hook, hides the secrets of its letter, which the hook's own message lacks.
+        headers: The headers of the message or, for an `on_dead_letter` hook, of the dead letter. Cleared when the
+            handler starts, to save memory.
+        hide_secrets: For an `on_dead_letter` hook, a function that masks the dead letter's secrets in an error text.
+            The usual masking would miss them, because they are not in the message that calls the hook.
         thread_id: The thread that called the handler.
         scopes: The Sentry scopes in which the handler ran, if the project uses Sentry.
         crashed_worker: The process that made the attempt, if crash recovery has read the delivery from its journal.
@@ -96,17 +99,17 @@ class Delivery:
         if self.lease.queue.source == OUTBOX:
             return
         if self.handler is None:
-            # The handler's options are unknown. But the drainer records a start in the row for only two reasons: the
-            # message needs isolation, or it runs once. If the first does not apply, the second does.
+            # The handler's options are unknown, so infer `runs_once`. A drainer sets `was_started` only for a message
+            # that needs isolation or that runs once.
             self.runs_once = self.row.was_started and not self.counters.needs_isolation
         elif not self.handler.atomic and self.limits.max_attempts == 1:
             self.runs_once = self._get_original_limits().max_attempts == 1
 
     def _get_original_limits(self) -> RetryLimits:
-        """Return the limits with which a message that now has one attempt was first sent.
+        """Return the retry limits that the message had before a recovery reduced it to one attempt.
 
-        A recovery run first tries a few letters, its canaries, with one attempt each. If such a message originally had
-        five attempts, its handler is still safe to repeat.
+        A recovery run first sends a few trial letters (canaries) with one attempt each. If such a message originally
+        had five attempts, its handler is still safe to repeat. For any other message, this returns `limits`.
         """
         letter_id = self.row.dead_letter_id
         if letter_id and self.row.max_attempts == 1 and (store := dead_letter_store()):
@@ -120,12 +123,15 @@ class Delivery:
 
     @property
     def may_repeat(self) -> bool:
-        """True if an attempt whose outcome is unknown may be made again."""
+        """True if the message may be attempted again when it is unknown whether the last attempt took effect."""
         return not (self.runs_once or self.is_redelivery)
 
     @property
     def forbids_automatic_recovery(self) -> bool:
-        """True if any failure must be terminal, so that no default policy runs the handler a second time."""
+        """True if the handler has opted out of automatic recovery, and the message has only one attempt.
+
+        A failure is then recorded as terminal, so that no default recovery policy runs the handler a second time.
+        """
         if self.handler is None or self.handler.allows_automatic_recovery:
             return False
         return self.limits.max_attempts == 1
@@ -145,7 +151,10 @@ class Delivery:
         return account(self.counters, event, self.limits, may_repeat=self.may_repeat)
 
     def check_for_secrets(self, body: Body | None) -> None:
-        """Set `may_have_secrets` while the body is in memory. That usually saves reading it again to mask the error."""
+        """Set `may_have_secrets` from the message's body, while the body is still in memory.
+
+        Most messages have no secrets, and their errors can then be masked without loading the body again.
+        """
         if body and body.envelope_raw is None and body.recovery is None:
             self.may_have_secrets = mentions_secret(body.event_data + body.metadata)
 
@@ -160,13 +169,15 @@ class Delivery:
     def failed(self, error: BaseException, classifiers: Sequence[Classifier] = DEFAULT_CLASSIFIERS) -> "Result":
         """Return the result of an attempt that raised `error`: a retry, a delay or a dead letter.
 
-        The project's classifiers and exceptions are user code, so pass them only while `deadline` is set.
+        This calls the classifiers and the exception's methods, such as `__str__`. If those are the project's code, they
+        could hang, so the caller must keep `deadline` set for the watchdog.
         """
         is_publish = self.lease.queue.source == OUTBOX
         if is_publish and isinstance(error, NotReady):
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
         handling = classify_error(error, classifiers)
-        # A time limit is not an outage, whichever error the handler turns its cancellation into.
+        # A handler that exceeded its time limit may raise an error that looks like the outage of a dependency. Do not
+        # classify that error as an outage.
         is_overdue = not is_publish and self.deadline is not None and time.monotonic() >= self.deadline
         if handling.reason in OUTAGE_REASONS and (is_overdue or type(error) is TimeLimitExceeded):
             handling = replace(handling, reason=FailureReason.UNKNOWN)
@@ -196,7 +207,7 @@ class Delivery:
         return result
 
     def unconfirmed(self, result: "Result") -> "Result":
-        """Return the result that dead-letters a message with a warning, because its attempt may have taken effect."""
+        """Return a copy of `result` that dead-letters the message as UNCONFIRMED: the attempt may have taken effect."""
         cause = result.cause or Cause.WORKER_LOST
         return replace(result, kind=OutcomeKind.UNCONFIRMED, cause=cause, reason=FailureReason.LEASE_EXPIRED)
 
@@ -206,18 +217,19 @@ class Delivery:
         return Result(self, OutcomeKind.RELEASED, self.account(event).counters, self.duration_ms, delay=delay)
 
     def not_started(self) -> "Result":
-        """Return a result that undoes the recorded start of a handler that was never called."""
+        """Return the result for a message whose handler was never called. It restores the counts from the claim."""
         return Result(self, OutcomeKind.RELEASED, self.account(Event.NOT_STARTED).counters, delay=timedelta(0))
 
     def interrupted(self, failed: "Result | None" = None) -> "Result":
-        """Return the result of an attempt that an outage, a kill or another message has cut short.
+        """Return the result of an attempt that was cut short by a database outage or by the exit of the process.
 
         `account` chooses one of four cases:
 
         - A message that may not be repeated is dead-lettered as unconfirmed.
-        - Otherwise the attempt is refunded, up to `MAX_REFUNDS` times, and the message is retried at once.
-        - After that, the attempt is provisional, and the message is retried at once, in isolation.
-        - If that attempt is interrupted too, it counts like any failure.
+        - Otherwise the attempt does not count (it is refunded), up to `MAX_REFUNDS` times. The retry is immediate.
+        - After that, the message is suspected of causing the interruptions. The attempt does not count yet (it is
+          provisional), and the message is retried at once, as the only handler in its process.
+        - If that retry is interrupted too, it counts like any failure.
 
         Args:
             failed: The result to record if the attempt counts.
@@ -237,7 +249,10 @@ class Delivery:
         return Result(self, kind, after, failed.duration_ms, failure=failed.failure, delay=timedelta(0))
 
     def worker_lost(self, event: Event) -> "Result":
-        """Return the result of an attempt that ended with its process. `event` is one of the three kinds of crash."""
+        """Return the result of an attempt whose process crashed.
+
+        `event` is CRASHED_ALONE, CRASHED_AMONG_OTHERS or CRASH_FOUND.
+        """
         verdict = self.account(event)
         result = Result(self, OutcomeKind.WORKER_LOST, verdict.counters)
         if verdict.counters.is_suspect:

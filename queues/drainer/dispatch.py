@@ -1,4 +1,9 @@
-"""The lanes, handlers and calls of each source: the inbox, the outbox and perspectives."""
+"""Hide the differences between the inbox, the outbox and the perspectives from the rest of the drainer.
+
+The first functions list the queues, lanes and handlers of each source. `prepare` then turns a claimed message into a
+call: of its handler (inbox), of a transport (outbox) or of a projection (perspectives). If the message must not run,
+for example because its payload is unreadable, `prepare` returns the message's `Result` instead.
+"""
 
 import json
 from collections.abc import Callable, Sequence
@@ -29,7 +34,7 @@ from queues.transports.base import OutgoingMessage
 from queues.workers import heartbeat
 
 MAX_UNHANDLED_LANES = 20
-"""Unhandled types that are dead-lettered per poll, so that thousands of them cannot crowd out other work."""
+"""The most message types without a handler that one poll returns, so that thousands cannot crowd out other work."""
 
 
 def get_queues(source: str) -> list[Queue]:
@@ -40,16 +45,21 @@ def get_queues(source: str) -> list[Queue]:
 
 
 def get_lane_names(queue: Queue) -> Sequence[str]:
-    """Return the lanes of a queue that this process can deliver."""
+    """Return the lanes (message types, destinations or the perspective) of a queue that this process can deliver."""
     if queue.perspective:
         return [queue.perspective]
     if queue.source == INBOX:
         return registry.types()
+    # Other services claim the messages of remote destinations over HTTP.
     return [lane for lane in claims.list_lanes(queue) if not lane.startswith(REMOTE_PREFIX)]
 
 
 def find_unhandled_lanes(queue: Queue) -> dict[str, list[ClaimKind]]:
-    """Return inbox types that have waited for UNHANDLED_GRACE_SECONDS while no worker had a handler for them."""
+    """Return the inbox message types that no live worker handles, each with the kinds of claim to try.
+
+    A type is included only once a message has been due for UNHANDLED_GRACE_SECONDS. The drain then claims those
+    messages in order to dead-letter them.
+    """
     unknown = [name for name in claims.list_lanes(queue) if registry.get(name) is None]
     if not unknown:
         return {}
@@ -74,7 +84,11 @@ def get_time_limit(handler: Handler | None) -> float:
 
 
 def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body]:
-    """Return the bodies of claimed messages by position, so that publishing one needs no query of its own."""
+    """Return the bodies of claimed messages, keyed by `row.position`.
+
+    For outbox messages that recover dead letters, this also loads `Body.recovery`, so that publishing each of them
+    needs no further query.
+    """
     bodies = load_bodies(source, [row.message_id for row in rows])
     cycles = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
     if source != OUTBOX or not cycles:
@@ -90,7 +104,7 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
 
 
 def prepare(delivery: Delivery) -> Callable[[], object] | Result:
-    """Return the call that delivers a message, or its result if the handler must not be called."""
+    """Return a function that delivers the message when called, or a `Result` if the handler must not be called."""
     row = delivery.row
     handler = delivery.handler
     queue = delivery.lease.queue
@@ -99,11 +113,11 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     if body is None:  # An operator has removed the message.
         return delivery.released()
     if delivery.is_redelivery and delivery.counters.needs_isolation:
-        # An earlier attempt ended in a crash and may have sent the message, so the message is dead-lettered.
+        # An attempt that crashed may already have sent this recovery to the other system, so dead-letter the message.
         return delivery.worker_lost(Event.CRASH_FOUND)
     if delivery.is_exhausted:
-        # After a power failure, the journal can lack a start that the database has counted. A message that runs once
-        # has then used its attempt without storing an error.
+        # A message that runs once, and has used its attempt without storing an error, also lost its worker. This
+        # happens when a power failure erases the start of the attempt from the crash journal.
         is_lost = delivery.counters.has_crashed or (delivery.runs_once and body.error is None)
         if is_lost:
             return delivery.worker_lost(Event.CRASH_FOUND)
@@ -125,7 +139,10 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
 
 
 def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
-    """Return the argument of a dead-letter hook, and arrange for the letter's secrets to be hidden in its errors."""
+    """Return the `DeadLetter` to pass to an `on_dead_letter` hook.
+
+    Also sets `delivery.hide_secrets`, so that the letter's secrets are masked if the hook fails.
+    """
     letter = hooks.parse_dead_letter(message)
     with suppress(DeadLetterPurged):
         delivery.hide_secrets = letter.read().hide_secrets
@@ -133,7 +150,10 @@ def _prepare_hook(delivery: Delivery, message: Message) -> DeadLetter:
 
 
 def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:
-    """Return the call that applies or skips a perspective's event, or a result if this process cannot apply it."""
+    """Return the call that applies an event to a perspective, or skips the event if its type is unsubscribed.
+
+    If this process cannot apply the event, return a `Result` that postpones or dead-letters it.
+    """
     event_type = delivery.event_type = body.message_type
     if event_type is None:
         return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
@@ -145,7 +165,8 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
         return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
     if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
         return partial(Skipped, f"The perspective no longer subscribes to {event_type}.")
-    # Another build has subscribed the perspective to this type, as happens during a rolling deploy.
+    # Only another version of the code applies this event type, as happens during a rolling deploy. Leave the event to a
+    # worker with that version, unless none has appeared within the grace period.
     is_recent = body.waited.total_seconds() < conf().unhandled_grace_seconds
     if is_recent or event_type in heartbeat.get_handled_types(perspective):
         return delivery.released(timedelta(seconds=conf().poll_interval_seconds))
@@ -182,8 +203,8 @@ def _reject_unhandled(delivery: Delivery) -> Result:
     """Return a result that dead-letters a message for which no worker has a handler."""
     error = f"No worker handles messages of type {delivery.row.message_type}."
     if delivery.counters.has_crashed:
-        # A letter with the cause NO_HANDLER is sent once a handler is deployed. But a handler has already started this
-        # message, and without the handler's options it is unknown whether the message may run twice.
+        # Avoid the cause NO_HANDLER, whose letters are recovered automatically once a handler is deployed. A handler
+        # has already started this message, and without its options it is unknown whether the message may run twice.
         return _reject(delivery, Cause.WORKER_LOST, f"{WORKER_LOST_MESSAGE} {error}")
     return _reject(delivery, Cause.NO_HANDLER, error)
 

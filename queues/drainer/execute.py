@@ -1,4 +1,14 @@
-"""Step 2 of the drain loop: execute the jobs of a lane on a worker thread."""
+"""Step 2 of the drain loop: execute a job, which is a list of claimed messages, on a worker thread.
+
+`JobRunner.run` delivers each message in one of two ways:
+
+- `run_atomic` calls the handler inside the transaction that deletes the message.
+- `run_non_atomic` calls the handler in autocommit mode, and the message is deleted afterwards.
+
+Along the way, the runner keeps two things up to date for other code. The crash journal gets each message's `State`, so
+that crash recovery knows what was running. `Delivery.deadline` is set while user code runs, so that the watchdog can
+enforce the time limit.
+"""
 
 import threading
 import time
@@ -26,10 +36,11 @@ log = get_logger(__name__)
 
 
 class JobRunner:
-    """Executes the messages of one job in order. The drain loop releases those that are not started.
+    """Executes the messages of one job in order. The drain loop later releases any messages that were not started.
 
-    Errors of handlers become results. A database error that prevents recording a result is raised. The drain loop then
-    saves the result, or if the database stays unavailable, crash recovery uses the state in the crash journal.
+    An exception from a handler becomes a `Result`. A database error that prevents saving a result is raised instead,
+    and the drain loop then tries to save the result. If the database stays unavailable, crash recovery later derives a
+    result from the crash journal.
     """
 
     def __init__(self, job: Job, session: Session, should_stop: Callable[[], bool]) -> None:
@@ -47,14 +58,16 @@ class JobRunner:
         """Deliver the job's messages until none is left that may start, or the lease is lost."""
         while not self.job.claim.is_abandoned and (delivery := self.next_delivery()):
             try:
-                # The crash journal would be lost with the host. These attempts must count even then, so their start
-                # is also recorded in the database.
+                # Most starts are recorded only in the crash journal, which is lost if the host is. The attempt of a
+                # message that runs once, or that may have caused a crash, must count even then. So record its start in
+                # the database too.
                 if (delivery.runs_once or delivery.counters.needs_isolation) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
                     self.session.release_connection()
                 run = self.run_atomic if self.job.claim.lane.is_atomic else self.run_non_atomic
-                # Like the handler, its on_commit() callbacks must leave nothing behind for the next message.
+                # Use copies of the context variables and Sentry scopes, so that changes by the handler's on_commit()
+                # callbacks do not reach the next message.
                 copy_context().run(sentry.isolate(partial(run, delivery), sentry.fork_scopes()))
             except LeaseLost:
                 log.warning("lease_lost", message_id=str(delivery.row.message_id))
@@ -67,7 +80,7 @@ class JobRunner:
                 self.session.clean_up()
 
     def add_interrupted_results(self) -> None:
-        """After an error, add a result to `job.unsaved` for each started message that has none."""
+        """After an unexpected error, add a result to `job.unsaved` for each started message that has no result yet."""
         with_result = {result.delivery for result in self.job.recorded + self.job.unsaved}
         results = []
         for delivery in self.job.deliveries:
@@ -80,7 +93,10 @@ class JobRunner:
         self.job.unsaved += results
 
     def next_delivery(self, *, first_attempt_only: bool = False) -> Delivery | None:
-        """Take the next message that may start, or return None."""
+        """Remove and return the job's next message, or return None if no further message may start.
+
+        With `first_attempt_only`, also return None if the next message has been attempted before.
+        """
         while self.pending and self.pending[0].row.stream_id in self.stopped_streams:
             self.pending.popleft()
         if not self.pending or self.should_stop():
@@ -88,7 +104,8 @@ class JobRunner:
         delivery = self.pending[0]
         if first_attempt_only and delivery.row.attempts:
             return None
-        # The first message of a claim is exempt from `start_by`, so that an overloaded drainer still makes progress.
+        # After `start_by`, messages are released to other drainers instead of started. The first message of a claim is
+        # exempt, so that an overloaded drainer still makes progress. So is a message that had to wait to run alone.
         is_exempt = delivery.index == 0 or delivery.counters.needs_isolation
         if is_exempt or time.monotonic() < self.job.claim.start_by:
             return self.pending.popleft()
@@ -105,9 +122,10 @@ class JobRunner:
             delivery.deadline = None
         if result.kind is OutcomeKind.SUCCESS:
             self.journal.set_state(delivery.index, State.SUCCEEDED)
-            # The drain loop acknowledges successes in batches, with two exceptions. Within a stream, a message is
-            # acknowledged before the next one starts, or a crash could repeat an earlier message after a later one.
-            # And the recorded start of a message that runs alone must be cleared before another message runs.
+            # Leave the success to the drain loop, which deletes messages in batches. There are two exceptions:
+            # - More messages of the stream follow. A crash could otherwise repeat this message after a later one.
+            # - The message ran alone. Its row says that it has started, so until the result is saved, it could be
+            #   blamed for a crash that another message causes.
             if not self.pending and not self.job.run_alone:
                 self.job.unsaved.append(result)
                 return
@@ -117,7 +135,7 @@ class JobRunner:
         """Call the handler and delete the message in one transaction.
 
         With `batch_commit`, further messages join the transaction, each in a savepoint, until one fails or the batch is
-        full. Only first attempts share a transaction, so a message is rolled back for another's sake at most once.
+        full. Only first attempts share a transaction, so another message's error can roll a message back at most once.
         """
         is_shared = self.handler is not None and self.handler.batch_commit and not first.row.attempts
         successes: list[Result] = []
@@ -165,7 +183,10 @@ class JobRunner:
         self.finish_atomic(successes, failures)
 
     def next_in_batch(self, size: int, commit_by: float) -> Delivery | None:
-        """Take the next message that may join a transaction of `size` messages, or return None."""
+        """Take the next message for a `batch_commit` transaction that already has `size` messages.
+
+        Returns None if the batch is full, the `time.monotonic()` value `commit_by` has passed, or no message may join.
+        """
         has_room = size < conf().commit_batch_size and time.monotonic() < commit_by
         return self.next_delivery(first_attempt_only=True) if has_room else None
 
@@ -174,7 +195,7 @@ class JobRunner:
     ) -> list[Result]:
         """Return the results to save for the messages of a transaction that `error` has rolled back."""
         if len(successes) + len(failures) > 1:
-            # The error cannot be attributed. Each message is retried in a transaction of its own.
+            # It is unknown which message caused the error. Each message is retried in a transaction of its own.
             log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error))
             return [result.delivery.released() for result in successes + failures]
         if successes:
@@ -182,7 +203,7 @@ class JobRunner:
         return failures
 
     def finish_atomic(self, successes: list[Result], failures: list[Result]) -> None:
-        """Finish the committed successes, and save the failures in a new transaction."""
+        """After the handler's transaction has ended, mark its successes as recorded and save its failures."""
         self.finish(successes)
         if len(failures) == 1 and not successes and self.session.has_handler_committed():
             failures = [_reject_after_commit(failures[0])]
@@ -203,9 +224,13 @@ class JobRunner:
         return result
 
     def check_transaction(self, success: Result, *, is_shared: bool) -> None:
-        """Verify a handler's transaction. The same round trip deletes the message, if nothing has to precede that."""
+        """Raise an error unless a successful atomic handler has left its transaction intact.
+
+        Where possible, the same round trip also deletes the message, and `success.is_deleted` is set.
+        """
         delivery, row = success.delivery, success.delivery.row
-        # A recovered message cannot be deleted yet, because its dead letter must be locked first.
+        # `record.write` deletes the messages of a batch together. It also deletes a recovered message, because the lock
+        # order requires locking the dead letter first.
         if is_shared or row.dead_letter_id or delivery.deadline is None:
             self.session.check_transaction(is_shared=is_shared)
             return
@@ -219,9 +244,10 @@ class JobRunner:
         success.is_deleted = bool(self.session.check_and_query(query, seconds=seconds_left))
 
     def fail(self, delivery: Delivery, error: BaseException) -> Result:
-        """Return the result of a failed attempt. The caller clears the deadline once it has let go of the error.
+        """Return the result of an attempt that raised `error`, and update the crash journal.
 
-        Describing an error runs user code, such as `__str__`, properties and classifiers, so the time limit applies.
+        Describing an error runs user code, such as `__str__`, properties and classifiers, so this keeps the time limit
+        running. The caller must clear `delivery.deadline` once it no longer references the error.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
         deadline = delivery.deadline or time.monotonic() + self.time_limit
@@ -236,9 +262,11 @@ class JobRunner:
         return result
 
     def call_handler(self, delivery: Delivery) -> Result:
-        """Call the handler, unless the outcome is certain without it. The handler's exceptions propagate.
+        """Call the message's handler and return the successful result. The handler's exceptions propagate.
 
-        This starts the time limit. The caller clears the deadline when no more user code can run.
+        If the handler must not be called, return the result from `dispatch.prepare`, such as a dead letter for an
+        unreadable payload. Calling the handler sets `delivery.deadline`, which the caller must clear when no more user
+        code can run.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
         # The state is set before `is_abandoned` is read. So when the watchdog ends the process, either the journal
@@ -252,7 +280,8 @@ class JobRunner:
 
         headers, delivery.headers = delivery.headers, None
         if self.job.claim.lane.is_atomic and not self.session.is_nested:
-            # Callbacks run in order, so in a batch too, those of this handler see the headers of its own message.
+            # on_commit() callbacks run in order, so this one runs just before the handler's own. They therefore see the
+            # headers of this message, even if several messages share the transaction.
             transaction.on_commit(partial(calling.current_headers.set, headers))
         delivery.started_at = time.time()
         delivery.deadline = time.monotonic() + self.time_limit
@@ -280,7 +309,10 @@ class JobRunner:
         return result
 
     def save(self, results: list[Result]) -> None:
-        """Record results in a new transaction, on a connection that no handler has changed."""
+        """Reset the connection, and record `results` in a new transaction.
+
+        If `should_leave_to_drain_loop` is true, end the job instead, and leave the results in `job.unsaved`.
+        """
         self.session.clean_up()
         self.job.unsaved = results
         if self.should_leave_to_drain_loop(results):
@@ -293,9 +325,10 @@ class JobRunner:
         """Return True if the job should end here, so that the drain loop saves the results on its own connection."""
         if any(result.may_be_outage for result in results):
             return True  # Only the drain loop knows whether there was an outage.
-        if self.job.run_alone:  # Its recorded start must be cleared before another message runs.
+        if self.job.run_alone:  # Save now, or a crash that the next message causes could be blamed on this one.
             return False
-        # A handler could take the last connection just after `must_wait` is read. An alert must not risk that wait.
+        # Do not wait for a pooled connection. Alerts never take that risk, because a handler could take the last
+        # connection just after `must_wait` is read.
         return self.session.must_wait or self.job.claim.lane.sends_alerts
 
     def finish(self, results: list[Result]) -> None:
@@ -318,7 +351,10 @@ def _get_state_after_error(result: Result) -> State:
 
 
 def _reject_after_commit(result: Result) -> Result:
-    """Dead-letter a message whose handler committed and then failed. A retry would repeat the committed writes."""
+    """Return a terminal result for an atomic handler that committed and then failed.
+
+    A retry would repeat the committed writes.
+    """
     if result.kind is OutcomeKind.TERMINAL:
         return result
     message = "The handler committed its transaction and then failed. Register it with atomic=False."

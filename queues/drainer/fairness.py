@@ -1,7 +1,7 @@
-"""Decide which lane goes first when a process cannot run all of its due lanes at once.
+"""Decide which lane (message type, destination or perspective) goes first when a process cannot run them all.
 
-The lane that has recently used the least time goes first. Taking turns by message would not be fair: beside a backlog
-of one-minute reports, only one email would be sent each minute.
+The lane that has recently used the least thread time goes first. Taking turns by message would not be fair: beside a
+backlog of one-minute reports, only one email would be sent each minute.
 """
 
 import random
@@ -13,7 +13,7 @@ from queues.core.sources import Queue
 from queues.drainer.lanes import Lane
 
 HALF_LIFE_SECONDS = 5
-"""Used time counts half as much after this long, so a lane that has to wait always comes first in the end."""
+"""A lane's recorded usage halves in this time, so a lane that is kept waiting eventually comes first."""
 FORGET_AFTER_SECONDS = 3600
 
 
@@ -23,9 +23,10 @@ class _Usage(NamedTuple):
 
 
 class RecentUsage:
-    """The time for which the worker threads of each lane have recently run.
+    """Tracks how many seconds the worker threads of each lane have recently run, with exponential decay.
 
-    A process keeps this between drains. One slow handler can outlast a drain, and must not come first in each new one.
+    A process keeps one instance for all its drains. Otherwise a lane whose handler takes as long as a whole drain could
+    come first in every drain.
     """
 
     def __init__(self) -> None:
@@ -33,7 +34,7 @@ class RecentUsage:
         self._measured_at = time.monotonic()
 
     def measure(self, lanes: Iterable[Lane]) -> None:
-        """Add the time since the previous call to the lanes, once for each of their worker threads."""
+        """Charge each lane for the time since the previous call, multiplied by its number of worker threads."""
         now = time.monotonic()
         elapsed = now - self._measured_at
         self._measured_at = now
@@ -45,15 +46,17 @@ class RecentUsage:
     def sort(self, lanes: Iterable[Lane]) -> list[Lane]:
         """Return the lanes, starting with the one that has used the least time."""
         shuffled = list(lanes)
-        random.shuffle(shuffled)  # Celery may replace the process after each drain, and then all lanes are equal.
+        # Break ties at random. If Celery replaces the process after each drain, all lanes always start with no usage.
+        random.shuffle(shuffled)
         return sorted(shuffled, key=self._get_seconds)
 
     def forget_idle_lanes(self) -> None:
-        """Drop the lanes that have not run for FORGET_AFTER_SECONDS. An outbox can have any number of destinations."""
+        """Drop the lanes that have not run for FORGET_AFTER_SECONDS, so that memory use stays bounded."""
         cutoff = time.monotonic() - FORGET_AFTER_SECONDS
         self._by_lane = {key: usage for key, usage in self._by_lane.items() if usage.measured_at > cutoff}
 
     def _get_seconds(self, lane: Lane) -> float:
+        """Return the lane's usage in seconds, decayed to the time of the latest measurement."""
         usage = self._by_lane.get((lane.queue, lane.name))
         if usage is None:
             return 0

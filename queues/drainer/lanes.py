@@ -19,7 +19,7 @@ from queues.drainer.delivery import Delivery, Result
 from queues.store.claims import ClaimedMessage, ClaimKind, Lease
 
 PREFETCH_SECONDS = 0.2
-"""A lane claims no more than it expects to start within this time. The rest is left to other drainers."""
+"""A lane claims only the messages that it expects to start within this time. The rest is left to other drainers."""
 
 
 @dataclass(eq=False)
@@ -28,14 +28,16 @@ class Lane:
 
     Attributes:
         handler: None if no worker handles the lane, in which case its overdue messages are dead-lettered.
-        due: The kinds of claim (streams, unordered messages) that may find due messages. The kinds take turns.
+        due: The kinds of claim (streams or unordered messages) that may find due messages, in the order in which to try
+            them. Empty if the lane is not known to have due messages.
         ready: Claimed jobs that no worker thread has taken yet.
         workers: The threads that are executing jobs of this lane, or waiting for a connection to do so.
-        job_requests: An event for each worker that has got a connection after its job was released. The drain loop
-            claims a message for that worker, and then sets the event.
-        seconds_per_message: A moving average of recent deliveries, or None before the first.
+        job_requests: An event for each worker that waited so long for a connection that its job was released. The drain
+            loop claims a new message for that worker, and then sets the event.
+        seconds_per_message: A moving average of the duration of recent deliveries, or None if there is no estimate.
         longest_seconds: The longest time for which one of the lane's claims has occupied the process.
-        last_claimed: The next claim starts after this row, which skips the index entries of deleted rows.
+        last_claimed: The next claim of unordered messages starts after this row, so that it need not scan the index
+            entries of deleted rows. None starts at the oldest row.
     """
 
     queue: Queue
@@ -60,7 +62,7 @@ class Lane:
 
     @property
     def sends_alerts(self) -> bool:
-        """True if the lane is an alert channel. Its notifications must get out however busy the handlers are."""
+        """True if the lane publishes notifications to operators, which must be sent however busy the handlers are."""
         return self.queue.source == OUTBOX and self.name.startswith(ALERT_PREFIX)
 
     @property
@@ -74,16 +76,17 @@ class Lane:
         return int(PREFETCH_SECONDS / self.seconds_per_message) if self.seconds_per_message else 0
 
     def observe(self, seconds_per_message: float) -> None:
-        """Update the moving average with the duration of a finished job."""
+        """Update the moving average `seconds_per_message` with the time per message of a finished job."""
         previous = self.seconds_per_message or seconds_per_message
         self.seconds_per_message = 0.75 * previous + 0.25 * seconds_per_message
 
     def get_claim_limit(self, idle_workers: int) -> int:
         """Return how many messages to claim now, given the number of workers that could be started."""
+        # Aim for one message for each new worker, plus the messages that all workers can finish in PREFETCH_SECONDS.
         target = idle_workers + (len(self.workers) + idle_workers) * self.prefetch_per_worker
         target = min(target, 2 * tuning.CLAIM_BATCH)
         waiting = sum(len(job.deliveries) for job in self.ready.copy())
-        # Refilling at the halfway point keeps the workers busy with few claims.
+        # Claim only once the waiting messages have dropped to half the target. Few claims then keep the workers busy.
         return min(target - waiting, tuning.CLAIM_BATCH) if waiting <= target // 2 else 0
 
 
@@ -114,7 +117,7 @@ class Job:
     """Messages that one worker thread executes in order: a single message, part of a stream, or a commit batch.
 
     Attributes:
-        run_alone: Nothing else may run in the process meanwhile, because the message may have caused a crash.
+        run_alone: No other job may run in the process meanwhile, because one of the messages may have caused a crash.
         recorded: Results that have been saved.
         unsaved: Results that the worker leaves to the drain loop: the success of a non-atomic handler, which is saved
             together with others, and anything that the worker could not save.

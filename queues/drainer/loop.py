@@ -1,4 +1,11 @@
-"""The drain loop: poll for due lanes, claim their messages, start worker threads, and collect finished jobs."""
+"""The drain loop: poll for due lanes, claim their messages, start worker threads, and collect finished jobs.
+
+`drain` is the entry point for workers, and `drain_inline` is a single-threaded version for tests. To follow the loop,
+read `ThreadedDrain.step`.
+
+Three situations require all running handlers to finish, so the loop *winds down* (see `may_claim`): the drain's time is
+up, a message that may have caused a crash must run alone, or a handler is overdue and the process must exit.
+"""
 
 import math
 import threading
@@ -36,15 +43,15 @@ from queues.workers.connections import count_handler_connections
 log = get_logger(__name__)
 
 STEP_SECONDS = 0.025
-"""The longest wait between two iterations of the loop, and so between two batches of acknowledgements."""
+"""The longest wait between two iterations of the loop, and so between two batches of saved results."""
 POLL_SECONDS = 0.1
 """How often a busy drainer looks for other lanes with due messages."""
 POOL_CLOSE_DELAY_SECONDS = 5
 """How long workers wait for an unreachable database before their drain gives up."""
 RESUME_SECONDS = 2
-"""After an error, a drain whose handlers are still running claims again once this time has passed without another."""
+"""After an error, a drain that still has running handlers resumes claiming once this time passes without errors."""
 OCCUPIED_SECONDS = 1
-"""A drain that must become idle keeps serving quick lanes only beside a lane whose claims last longer than this."""
+"""While a drain winds down, it keeps claiming for quick lanes only if a busy lane's claims last longer than this."""
 
 
 def drain(
@@ -62,7 +69,7 @@ def drain(
         seconds: Stop claiming after this time. None means no limit.
         should_stop: Once it returns True, running handlers finish and the other claimed messages are released.
         on_backlog: Called with a source, at most once a second, if more messages are due than this process can start.
-        only: Leave the other queues of these sources alone.
+        only: Drain only this queue, such as one perspective, instead of all queues of `sources`.
         max_memory_kb: Start no more handlers once the process's peak resident memory exceeds this many kilobytes.
 
     Raises:
@@ -130,7 +137,8 @@ def _prepare(sources: Sequence[str]) -> None:
 class ThreadedDrain(Drain):
     """A drain that executes each lane on its own worker threads.
 
-    `step` is one iteration of the loop. Only `should_stop_job` and its checks are called from other threads.
+    `step` is one iteration of the loop. All methods run on the drain loop's thread, but worker threads also call
+    `should_stop_job` and the two checks that it uses. The arguments are described in `drain`.
     """
 
     def __init__(
@@ -179,8 +187,8 @@ class ThreadedDrain(Drain):
         return self.error is not None or self.should_stop()
 
     def must_replace_process(self) -> bool:
-        """Return True if the process exceeds its memory limit, as Celery measures it, so that the drain must end."""
-        # Even a new process can exceed the limit. Like a Celery task, the first job runs regardless.
+        """Return True if the process exceeds its memory limit, so the drain must end and let Celery replace it."""
+        # Even a new process can exceed the limit. So always allow one job, as Celery always allows one task.
         has_finished_a_job = bool(self.report.by_source)
         if not self.max_memory_kb or not has_finished_a_job:
             return False
@@ -190,12 +198,13 @@ class ThreadedDrain(Drain):
         """Return True if the remaining messages of a job must be released instead of started."""
         if self.is_stopping():
             return True
-        # A job that runs alone starts after all others, so the memory limit could prevent it in every drain.
+        # The memory limit stops neither alerts nor jobs that run alone. Such a job starts after all others, when the
+        # limit may already be exceeded, so it might otherwise never run.
         return self.must_replace_process() and not job.run_alone and not job.claim.lane.sends_alerts
 
     def run(self) -> DrainReport:
         """Repeat `step` until the drain has ended. After an error, wait for the running handlers and raise it."""
-        # A wake-up is for the first source. Start on it before spending time on the others.
+        # The drain was requested for the first source, so poll that source before spending time on the others.
         self.queues_to_poll = [queue for queue in self.queues if queue.source == self.sources[0]]
         while True:
             self.worker_exited.clear()
@@ -241,7 +250,7 @@ class ThreadedDrain(Drain):
         return True
 
     def poll_queues(self, *, is_idle: bool) -> None:
-        """Poll the queues that need another poll, or all queues if a timer is due or no work is left."""
+        """Poll all queues if a poll timer is due or no work is left, and otherwise only those in `queues_to_poll`."""
         is_out_of_work = is_idle and not self.queues_to_poll and not any(lane.due for lane in self.lanes.values())
         self.is_full_poll = is_out_of_work or self.full_poll_timer.is_due()
         queues = self.queues_to_poll
@@ -250,11 +259,14 @@ class ThreadedDrain(Drain):
         self.queues_to_poll = [queue for queue in queues if self.poll(queue, full=self.is_full_poll)]
 
     def fail(self, error: BaseException) -> None:
-        """Stop claiming. Unless it can resume, the loop raises the error when the running handlers have finished."""
+        """Handle an error from the loop or a worker thread: stop claiming, and reconnect to the database.
+
+        `run` raises the error once the running handlers have finished, unless `resume` has cleared it by then.
+        """
         if self.error is None:
             self.error = error
             self.failed_at = time.monotonic()
-        # A pool can time out because the server has no free connection. The drain loop must then keep its own.
+        # After a pool timeout, the server may have no free connection, so the drain loop must not close its own.
         if not isinstance(error.__cause__, PoolTimeout):
             if isinstance(error, Error):
                 self.outage_at = time.time()
@@ -274,7 +286,10 @@ class ThreadedDrain(Drain):
                 self.threads.disconnect()
 
     def resume(self) -> None:
-        """Claim again if the errors have stopped, so that other messages need not wait for a slow handler to finish."""
+        """Clear `error` and allow claiming again, once RESUME_SECONDS have passed without a new error.
+
+        Otherwise no message would be claimed until the slowest running handler had finished and the drain had ended.
+        """
         if self.error and time.monotonic() >= self.resume_at:
             release_unknown_claims(self.journal_directory, {claim.lease for claim in self.claims})
             log.warning("drain_resumed", error=str(self.error))
@@ -314,7 +329,7 @@ class ThreadedDrain(Drain):
             request.set()
 
     def fill_lane(self, lane: Lane, limit: int) -> None:
-        """Claim up to `limit` messages for a lane, and set aside the jobs that must run alone."""
+        """Claim up to `limit` messages, and add their jobs to `lane.ready`, or to `isolated_jobs` if they run alone."""
         per_stream = min(lane.prefetch_per_worker + 1, tuning.CLAIM_PER_STREAM)
         for job in self.claim(lane, limit=limit, per_stream=per_stream):
             if job.run_alone:
@@ -326,12 +341,12 @@ class ThreadedDrain(Drain):
     def may_claim(self, lane: Lane) -> bool:
         """Return True if the drain may claim more messages for a lane.
 
-        The process must become idle when the drain's time is up, before a job runs alone, and when a handler is
-        overdue. It has to wait for its slowest busy lane anyway, so meanwhile it keeps claiming for quicker lanes.
-        For example, while a 60-second report is running, a lane of 1-second emails still gets messages, but the
-        report's lane does not. The lanes therefore end one after another.
+        Normally it may. But the process must become idle when the drain's time is up, before a job runs alone, and when
+        a handler is overdue. The drain then has to wait for its slowest busy lane anyway, so meanwhile it keeps
+        claiming for quicker lanes. For example, while a 60-second report is running, a lane of 1-second emails still
+        gets messages, but the report's lane does not.
 
-        Above the memory limit, any handler could be the one that leaks, so only alerts are still sent.
+        Above the memory limit, only alerts are claimed, because any handler could be the one that leaks memory.
         """
         if self.must_replace_process() and not lane.sends_alerts:
             return False
@@ -340,6 +355,7 @@ class ThreadedDrain(Drain):
             return True
         if lane in self.overdue_counts or any(job.claim.lane is lane for job in self.isolated_jobs):
             return False
+        # Overdue handlers do not make a lane busy, because the process will not wait for them.
         busy_lanes = [other for other in self.lanes.values() if len(other.workers) > self.overdue_counts[other]]
         slowest_seconds = max((other.longest_seconds for other in busy_lanes), default=0)
         seconds_needed = max(lane.longest_seconds, OCCUPIED_SECONDS)
@@ -370,7 +386,10 @@ class ThreadedDrain(Drain):
                     self.fail(error)
 
     def release_waiting_jobs(self) -> None:
-        """Hand jobs that cannot start in time to `collect`, which releases them to other drainers."""
+        """Move waiting jobs that have missed their claim's `start_by` to `finished`, so that `collect` releases them.
+
+        If the drain is stopping, this moves all waiting jobs in `lane.ready`.
+        """
         cutoff = math.inf if self.is_stopping() else time.monotonic()
         for lane in {claim.lane for claim in self.claims if claim.start_by < cutoff}:
             with suppress(IndexError):  # A worker may take the last job at any moment.
@@ -379,6 +398,7 @@ class ThreadedDrain(Drain):
                     lane.seconds_per_message = None  # The estimate was wrong, so stop prefetching.
 
     def renew_leases(self) -> None:
+        """Renew the lease of each claim that has reached its `renew_at`."""
         # A renewal updates the leased rows, which would abort a handler that uses REPEATABLE READ or SERIALIZABLE.
         # Timing each claim separately spares the handlers that finish within RENEWAL_SECONDS.
         for claim in self.claims:
@@ -387,7 +407,10 @@ class ThreadedDrain(Drain):
                 claim.renew_at = time.monotonic() + conf().renewal_seconds
 
     def enforce_time_limits(self) -> None:
-        """While a handler is overdue, wind down. Exit when the others have finished or their grace period ends."""
+        """Look for handlers that have exceeded their time limit, and exit the process if there are any.
+
+        The exit waits until the other handlers have finished, for at most SHUTDOWN_GRACE_SECONDS.
+        """
         if not self.watchdog_timer.is_due():
             return
         watchdog.arm_backstop(self.claims)
@@ -405,7 +428,10 @@ class ThreadedDrain(Drain):
             )
 
     def roll_up_counters(self) -> None:
-        """Roll up only one batch of counter rows per poll interval, because doing so blocks the drain loop."""
+        """Add pending increments to the queues' message counters (see `queues.store.counters`).
+
+        This blocks the drain loop, so a process does at most one batch per poll interval.
+        """
         if time.monotonic() >= self.threads.roll_up_at:
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             self.threads.roll_up_at = time.monotonic() + conf().poll_interval_seconds

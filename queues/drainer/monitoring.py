@@ -1,7 +1,7 @@
-"""Tell the project's log about each failed attempt, and its Sentry about each dead letter.
+"""Log each failed attempt, and send a Sentry event for each dead letter.
 
-A report is prepared before its result is written, because the message is needed to recognise its secrets, and is sent
-after the commit. Neither step can change the result.
+Reporting has two steps. `prepare` masks the secrets in the error. It runs before the result is written, because masking
+needs the message's row, which the write may delete. `send` runs after the commit. Neither step can change the result.
 """
 
 import logging
@@ -38,7 +38,7 @@ class Report:
 
 
 def prepare(results: Iterable[Result]) -> list[Report]:
-    """Return a report for each result that uses an attempt or makes a dead letter."""
+    """Return a report with a masked error for each result that is a failed attempt or creates a dead letter."""
     return [Report(result, _mask_failure(result)) for result in results if _should_report(result)]
 
 
@@ -48,10 +48,11 @@ def _should_report(result: Result) -> bool:
     if result.cause and dead_letter_store():
         return True
     was_attempted = result.has_new_attempt or result.kind is OutcomeKind.WORKER_LOST
-    return was_attempted and not result.counters.is_suspect  # A suspect's attempt counts only if it fails again.
+    return was_attempted and not result.counters.is_suspect  # A suspect's attempt does not count yet.
 
 
 def _mask_failure(result: Result) -> Failure:
+    """Return the result's error with its secrets masked, or a placeholder if masking fails."""
     delivery = result.delivery
     default = WORKER_LOST_MESSAGE if result.kind is OutcomeKind.WORKER_LOST else "No error was recorded."
     failure = result.failure or Failure(message=default)
@@ -81,6 +82,7 @@ def send(reports: Iterable[Report]) -> None:
 
 
 def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> None:
+    """Log a warning for an attempt that will be retried. For a dead letter, log an error and send a Sentry event."""
     fields = _get_fields(result)
     title = fields["message_type"]
     if "destination" in fields:
@@ -96,7 +98,7 @@ def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> Non
         logger.warning(template, title, attempt, fields["message_id"], error, extra=extra)
         return
     if scopes:
-        sentry.drop_log_events(scopes)
+        sentry.drop_log_events(scopes)  # Otherwise the logged error would become a second Sentry event.
     with own_logging():  # Sentry gets its event even if a log handler fails.
         template = "%s became a dead letter (message %s, %s): %s"
         logger.error(template, title, fields["message_id"], fields["cause"], failure.text, extra=extra)
@@ -105,7 +107,7 @@ def _send(result: Result, failure: Failure, scopes: sentry.Scopes | None) -> Non
 
 
 def _get_fields(result: Result) -> dict[str, str]:
-    """Return the facts that become attributes of the log record and tags of the event."""
+    """Return the masked details of a result, for the `extra` of the log record and the tags of the Sentry event."""
     delivery = result.delivery
     row = delivery.row
     queue = delivery.lease.queue

@@ -1,4 +1,9 @@
-"""Step 3 of the drain loop: record results. A message is deleted, scheduled for a retry, or dead-lettered."""
+"""Step 3 of the drain loop: record results. A message is deleted, scheduled for a retry, or dead-lettered.
+
+`write` makes these changes in the caller's transaction, such as that of an atomic handler. `save` wraps `write` in a
+transaction of its own, and falls back to a simpler result if the database rejects the write. Both also append to the
+delivery log.
+"""
 
 import json
 import random
@@ -30,9 +35,10 @@ log = get_logger(__name__)
 
 
 def write(results: Sequence[Result]) -> None:
-    """Write results of one lease in the current transaction. Locks dead letters, then streams, then messages.
+    """Write the results of messages that share a lease, in the current transaction.
 
-    If a message is the recovery of a dead letter, `store.settle` also updates that letter with the result.
+    If a message is the recovery of a dead letter, the letter is also updated with the result (*settled*). The lock
+    order is dead letters, then streams, then messages.
 
     Raises:
         LeaseLost: A message is no longer held under the lease. The caller must roll back.
@@ -84,11 +90,16 @@ def _describe_recovery(result: Result) -> RecoveryAttempt:
 
 
 def save(results: list[Result]) -> list[Result]:
-    """Write results of one lease in their own transaction. A result that is rejected does not affect the others.
+    """Write the results of messages that share a lease in a new transaction, and report the failures among them.
+
+    If the write fails, each result is tried separately, so that one rejected result does not affect the others.
 
     Returns:
-        The results as they were recorded: LATE if the lease was lost, UNCONFIRMED if a successful message could not be
-        deleted, and without a cause if a message could not be dead-lettered.
+        The results as they were recorded, which can differ from `results`:
+
+        - LATE, if the lease was lost;
+        - UNCONFIRMED, if a successful message could not be deleted;
+        - without a `cause`, if a message could not be dead-lettered and stays in its queue.
 
     Raises:
         django.db.Error: The database is unavailable, or it rejects even the update that schedules a retry.
@@ -120,7 +131,10 @@ def save(results: list[Result]) -> list[Result]:
 
 
 def _save_late(result: Result, error: LeaseLost) -> Result:
-    """Log a result whose lease was lost, and return it as LATE."""
+    """Handle a result that arrived after its lease was lost: log it, and return a copy with the outcome LATE.
+
+    The result is otherwise discarded, unless it is a successful publish that cannot be rolled back.
+    """
     delivery, row = result.delivery, result.delivery.row
     log.warning("lease_lost", message_id=str(row.message_id), outcome=str(result.kind))
     is_published = result.kind is OutcomeKind.SUCCESS and delivery.lease.queue.source == OUTBOX
@@ -142,9 +156,10 @@ def _get_unacknowledged_result(success: Result, error: Exception) -> Result:
 
 @transaction.atomic
 def save_late_publish(message: MessageIdentity) -> None:
-    """Record a publish that succeeded after its lease was lost. It cannot be undone, so it must not be repeated.
+    """Record that an outbox message was published after its lease was lost, so that it is not published again.
 
-    The message is deleted, whoever has claimed it since. If it has been dead-lettered, its letter is closed.
+    The message is deleted, even if another drainer has claimed it since. If it has been dead-lettered, its letter is
+    closed.
     """
     store = dead_letter_store()
     queued = claims.find_outgoing(message)
@@ -165,7 +180,10 @@ def save_late_publish(message: MessageIdentity) -> None:
 
 
 def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
-    """Dead-letter a message. If the database rejects its error, store a shorter one rather than keep the message."""
+    """Move a message to the dead letters.
+
+    If the database rejects the write, retry without the traceback, and then with a placeholder for the whole error.
+    """
     assert result.cause is not None
     delivery = result.delivery
     message = FailedMessage(
@@ -232,7 +250,8 @@ def _choose_delay(result: Result, *, failures: int) -> timedelta:
         return result.delay
     handler = result.delivery.handler
     spread = random.random()  # noqa: S311 - jitter, not security
-    # A handler's delays suit its own errors. A worker that a deploy has killed must not postpone a message for hours.
+    # A handler's own backoff is meant for its errors, and can be hours long. After a crash, such as a kill during a
+    # deploy, use the default backoff instead.
     if handler and handler.backoff and result.kind is not OutcomeKind.WORKER_LOST:
         return choose_handler_delay(failures, handler.backoff, spread=spread)
     return backoff(
@@ -245,7 +264,10 @@ def _choose_delay(result: Result, *, failures: int) -> timedelta:
 
 
 def write_log(results: Sequence[Result]) -> None:
-    """Append results of one source to the delivery log, as DELIVERY_LOG selects. A failed insert is only reported."""
+    """Append results of one source to the delivery log, if the DELIVERY_LOG setting selects them.
+
+    A failed insert is logged as an error, and does not raise an exception.
+    """
     if not results:
         return
     source = results[0].delivery.lease.queue.source
@@ -259,12 +281,16 @@ def write_log(results: Sequence[Result]) -> None:
 
 
 def _should_log(result: Result, mode: str) -> bool:
-    """Return True for an attempt that `mode` selects, or that recovers a dead letter."""
+    """Return True if a result belongs in the delivery log.
+
+    `mode` is the source's DELIVERY_LOG setting. Attempts to recover a dead letter are logged in every mode.
+    """
     is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
     if not is_selected and result.delivery.row.dead_letter_id is None:
         return False
     if result.kind is OutcomeKind.WORKER_LOST:
-        # Outside crash recovery, this result only dead-letters a message whose lost attempt is already in the log.
+        # Only crash recovery sets `crashed_worker`. Any other WORKER_LOST result dead-letters a message whose lost
+        # attempt is already in the log.
         return result.delivery.crashed_worker is not None
     return result.has_new_attempt or result.kind is OutcomeKind.TERMINAL
 

@@ -1,7 +1,10 @@
-"""Give each message its own Sentry scopes, and send the event for a dead letter.
+"""Give each message its own Sentry scopes, and send a Sentry event for a dead letter.
 
-The event is built from the masked text of the error. Given the exception itself, the SDK would add its local variables.
-Nothing here imports `sentry_sdk`, or has an effect unless the project has initialised version 2 or later.
+The event is built by parsing the masked text of the traceback. If the SDK got the exception itself, it would send the
+local variables, which are not masked.
+
+Sentry is optional. This module never imports `sentry_sdk`, and does nothing unless the project has initialised version
+2 or later.
 """
 
 import re
@@ -16,7 +19,9 @@ from deadletters.common.failures.tracebacks import CAUSE_SEPARATOR, HEADER
 from queues.logs import own_logging
 
 FLUSH_SECONDS = 2
+# Matches a line of a traceback, such as '  File "/app/billing.py", line 12, in charge'.
 _FRAME = re.compile(r'  File "(?P<file>[^"]+)", line (?P<line>\d{1,9}), in (?P<function>.+)')
+# Matches "module.Type [code]: text", in which the code and the text are optional.
 _SUMMARY = re.compile(r"(?P<type>[\w.<>]+)(?: (?P<code>\[[^\]]*\]))?(?:: (?P<text>.*))?", re.DOTALL)
 
 
@@ -28,6 +33,7 @@ class Scopes(NamedTuple):
 
 
 def _get_sdk() -> Any:
+    """Return the `sentry_sdk` module if the project has initialised version 2 or later, and otherwise None."""
     sdk = sys.modules.get("sentry_sdk")
     if sdk is None or not hasattr(sdk, "isolation_scope"):  # Version 2 added `isolation_scope`.
         return None
@@ -35,7 +41,7 @@ def _get_sdk() -> Any:
 
 
 def fork_scopes(parent: Scopes | None = None) -> Scopes | None:
-    """Copy the given scopes or the active ones, without their breadcrumbs. Return None if Sentry is not in use."""
+    """Return a copy of `parent`, or of the active Sentry scopes, without breadcrumbs. Return None without Sentry."""
     try:
         if (sdk := _get_sdk()) is None:
             return None
@@ -48,13 +54,17 @@ def fork_scopes(parent: Scopes | None = None) -> Scopes | None:
 
 
 def isolate(function: Callable[[], object], scopes: Scopes | None) -> Callable[[], object]:
-    """Return a function that runs in `scopes`. Scopes are mutable, so a copy of the context variables shares them."""
+    """Wrap `function` so that it runs with `scopes` as the active Sentry scopes. If `scopes` is None, do not wrap it.
+
+    Copying the context variables would not isolate the function, because the copy refers to the same mutable scopes.
+    """
     if scopes is None:
         return function
 
     def call_in_scopes() -> object:
         module = sys.modules["sentry_sdk.scope"]
-        # The SDK's context managers must not see the error: they assign `__traceback__`, which a frozen one refuses.
+        # `closing` exits the SDK's context managers without passing them an exception. They would assign to its
+        # `__traceback__`, which fails if the exception is a frozen dataclass.
         with closing(ExitStack()) as stack:
             stack.enter_context(module.use_isolation_scope(scopes.isolation))
             stack.enter_context(module.use_scope(scopes.current))
@@ -69,7 +79,13 @@ def drop_log_events(scopes: Scopes) -> None:
 
 
 def capture(failure: Failure, scopes: Scopes, *, title: str, tags: Mapping[str, str]) -> None:
-    """Send one event for a masked failure, with the tags and the user of `scopes`, which must be active."""
+    """Send a Sentry event for a failure whose secrets have already been masked.
+
+    Args:
+        scopes: The active scopes, whose tags and user the event gets.
+        title: The event's transaction name. It is also added to the default fingerprint, by which Sentry groups events.
+        tags: Further tags for the event.
+    """
 
     def finish_event(event: dict[str, Any], hint: dict[str, Any]) -> dict[str, Any]:
         # The handler or an integration may have put the payload in any of these.
@@ -80,7 +96,7 @@ def capture(failure: Failure, scopes: Scopes, *, title: str, tags: Mapping[str, 
             key: value for key, value in event.get("contexts", {}).items() if key in ("trace", "runtime")
         }
         event["tags"] = {**event.get("tags", {}), **tags}
-        event["tags"].pop("celery_task_id", None)  # It names the drain that started this thread.
+        event["tags"].pop("celery_task_id", None)  # This is the ID of a drain task, unrelated to the message.
         event.setdefault("fingerprint", ["{{ default }}", title])
         return {**event, "level": "error", "transaction": title}
 

@@ -1,6 +1,7 @@
-"""The lanes and claims of one drain, and the queries that poll, claim and record their messages.
+"""The state of one drain, and the database steps of its loop: `poll`, `claim` and `collect`.
 
-Nothing here starts a thread, so the threaded drain of a worker and the inline drain of a test share this code.
+Nothing here starts a thread, so the threaded drain of a worker and the inline drain of a test share this code. Both are
+in `loop`.
 """
 
 import math
@@ -56,7 +57,7 @@ class Drain:
         self.should_stop = should_stop
         self.lanes: dict[tuple[Queue, str], Lane] = {}
         self.idle_catch_ups: set[Queue] = set()
-        """The perspectives whose catch-up, if they have one, needs no step before the next full poll."""
+        """The perspectives for which `advance_catch_up` found nothing to do. Only a full poll checks them again."""
         self.claims: set[Claim] = set()
         self.finished: deque[Job] = deque()
         """The jobs that have ended. Worker threads append to this deque, and `collect` empties it."""
@@ -68,12 +69,17 @@ class Drain:
         """When the drain loop last found the database unavailable, in seconds since the epoch."""
 
     def poll(self, queue: Queue, *, full: bool) -> bool:
-        """Find the lanes of a queue that have due messages. Return True if the queue needs another poll.
+        """Find the lanes of a queue that have due messages, and note that in each `Lane.due`.
 
-        Each poll first makes one batch of new and changed streams claimable. Another poll is needed if more may remain,
-        or if a perspective's catch-up can take another step.
+        Before that, advance a perspective's catch-up by one step, and make one batch of new and changed streams
+        claimable.
 
-        A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
+        Args:
+            full: Also find the message types that no worker handles, and make each due lane's next claim start at its
+                oldest row again.
+
+        Returns:
+            True if the queue needs another poll at once, because more streams or catch-up steps may remain.
         """
         has_more = self.advance_catch_up(queue, full=full)
         has_more |= claims.admit_streams(queue)
@@ -90,7 +96,10 @@ class Drain:
         return has_more
 
     def advance_catch_up(self, queue: Queue, *, full: bool) -> bool:
-        """Take a step of a perspective's catch-up, if it has one. Return True if another step can follow at once."""
+        """Take one step of a perspective's catch-up, if it has one. Return True if another step can follow at once.
+
+        A catch-up queues the events that were stored before the perspective subscribed to their type.
+        """
         if not queue.perspective or (not full and queue in self.idle_catch_ups):
             return False
         has_more = catch_up.advance(queue.perspective)
@@ -145,7 +154,7 @@ class Drain:
             job.unsaved = []
 
     def release_jobs(self, claim: Claim, jobs: list[Job], results: list[Result]) -> None:
-        """Release the streams of finished jobs, and their messages that have no result."""
+        """Give up the lease on the streams of finished jobs, and on the jobs' messages that are not in `results`."""
         deliveries = {delivery for job in jobs for delivery in job.deliveries}
         unstarted = deliveries - {result.delivery for result in results}
         stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
@@ -156,10 +165,13 @@ class Drain:
             claim.lane.due.append(claims.ClaimKind.STREAMS)  # The released streams may have more messages.
 
     def excuse_outage(self, result: Result) -> Result:
-        """Treat a failure as an interruption if it may be due to a database outage, and one has occurred meanwhile.
+        """Return an interrupted result if a database outage explains a failed attempt, and otherwise `result`.
 
-        Behind a connection pooler, the drain loop's connection can survive a restart of PostgreSQL. So the time at
-        which the server started also counts as an outage.
+        An outage explains a timeout or a lost connection if it occurred after the attempt started. An interrupted
+        attempt usually does not count towards the attempt cap.
+
+        Behind a connection pooler, the drain loop may not notice a restart of PostgreSQL. So the time at which the
+        server started also counts as an outage.
         """
         if not result.may_be_outage:
             return result

@@ -24,10 +24,16 @@ T = TypeVar("T")
 
 
 class Threads:
-    """One thread for the drain loop, one for the event loop, and worker threads that are started on demand."""
+    """The threads of one process: one for the drain loop, one for an asyncio event loop, and a pool of workers.
+
+    Attributes:
+        reset_sql: The SQL that restores a database session after a handler. `connect` sets it.
+        usage: The time that each lane has recently used, which decides the order of the lanes.
+    """
 
     def __init__(self) -> None:
-        # The event loop would run on the only real thread, and Django would then refuse every query of this process.
+        # Under gevent or eventlet, the event loop would run on the only real thread. Django would then refuse every
+        # query of this process, as a synchronous call in an async context.
         if (environment := compat.detect_environment()) != "default":
             raise ImproperlyConfigured(f"Handlers cannot run under {environment}. Use Celery's prefork pool.")
         # Celery closes the connections of its own thread after every task, so the drain loop runs on another one.
@@ -42,11 +48,12 @@ class Threads:
         self.reset_sql = ""
         self.usage = RecentUsage()
         self.roll_up_at = -math.inf
-        """The `time.monotonic()` value from which a drain of this process next rolls up the counters."""
+        """The `time.monotonic()` value from which a drain of this process may next call `counters.roll_up`."""
 
     def _run_event_loop(self) -> None:
         while True:
-            # A task that raises one of these exceptions interrupts the loop. Its handler fails, but the others go on.
+            # An async handler that raises one of these exceptions stops the event loop. Restart the loop, so that the
+            # other handlers continue.
             with suppress(SystemExit, KeyboardInterrupt):
                 self._event_loop.run_forever()
             if self._is_closing:
@@ -66,7 +73,7 @@ class Threads:
         return self._event_thread.ident
 
     def is_event_loop_blocked(self) -> bool:
-        """Return True if an async handler is making a blocking call. Waits for up to a second."""
+        """Return True if the event loop does not respond within a second, as when an async handler blocks it."""
         responded = threading.Event()
         self._event_loop.call_soon_threadsafe(responded.set)
         return not responded.wait(1)
@@ -106,7 +113,10 @@ class Threads:
         self._event_loop.call_soon_threadsafe(restart_timer)
 
     def discard_broken_connections(self) -> None:
-        """Check the pool's idle connections now. A worker would back off exponentially after each broken one."""
+        """Test the pool's idle connections, and discard the broken ones.
+
+        Otherwise a worker thread would find them one at a time, and the pool would make it wait longer after each.
+        """
         pool = database.create_pooled_connection().pool
         if not pool.closed:
             pool.check()

@@ -1,10 +1,10 @@
-"""A timer for a loop that asks in each iteration whether something is due."""
+"""A timer that a loop polls, in order to do something at a fixed interval."""
 
 import time
 
 
 class Timer:
-    """Becomes due at a fixed interval, for the first time after `first` seconds (by default, one interval)."""
+    """A timer that is due every `interval` seconds. It is first due after `first` seconds, by default one interval."""
 
     def __init__(self, interval: float, *, first: float | None = None) -> None:
         self.interval = interval

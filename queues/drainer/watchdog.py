@@ -30,7 +30,7 @@ STDERR = 2
 
 
 def find_overdue(claims: Iterable[Claim]) -> list[tuple[Claim, Delivery]]:
-    """Return the deliveries that are still running after their time limit."""
+    """Return each delivery that is still running CANCELLATION_SECONDS after its time limit, with its claim."""
     cutoff = time.monotonic() - CANCELLATION_SECONDS
     return [
         (claim, delivery)
@@ -51,6 +51,12 @@ def exit_process(
     - If an attempt has timed out, the other running attempts are interrupted. `Delivery.interrupted` usually refunds
       them, but it can also count an attempt or dead-letter its message. Without a timeout, they count as crashed.
     - Messages that have not started are released.
+
+    Args:
+        overdue: The result of `find_overdue`.
+        journal_directory: The drain's crash journal, from which the results are derived.
+        running_alone: Only one worker thread is running.
+        outage_at: When the drain last found the database unavailable, in seconds since the epoch.
     """
     try:
         log.warning("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
@@ -67,7 +73,7 @@ def exit_process(
                 started_before_outage = (delivery.started_at or 0) <= outage_at
                 state = State.UNRECORDED if started_before_outage else State.TIMED_OUT
                 claim.journal.set_state(delivery.index, state)
-        # The next drain on this host would do the same, but a container may be restarted without its files.
+        # The next drain on this host would recover the journal too, but a restarted container may have lost the files.
         recover_journal(journal_directory, stuck)
         heartbeat.report_exit()
     finally:
@@ -86,10 +92,10 @@ def _describe_stack(delivery: Delivery, thread_id: int | None) -> Failure:
 
 
 def arm_backstop(claims: Iterable[Claim]) -> None:
-    """Exit the process unless this is called again in time.
+    """Start or restart a last-resort timer that ends the process if the drain loop hangs. Without claims, cancel it.
 
-    C code that holds the GIL, such as a runaway regular expression, also stops the drain loop. The timer of
-    `faulthandler` does not need the GIL.
+    The drain loop normally enforces the time limits. But C code that holds the GIL, such as a runaway regular
+    expression, stops that loop too. The timer of `faulthandler` does not need the GIL.
     """
     time_limits = [dispatch.get_time_limit(claim.lane.handler) for claim in claims]
     if time_limits:

@@ -1,8 +1,8 @@
 """The worker threads that execute a lane's jobs, and the limits on their number.
 
-A worker takes jobs from a deque and appends them to another when they have finished. The drain loop fills the first
-deque and empties the second. It also moves jobs that cannot start in time from the first to the second. The threads
-need no lock, because appending to a deque and popping from it are atomic.
+The drain loop adds jobs to the deque `Worker.jobs`. A worker takes a job from there, executes it, and appends it to the
+deque `Worker.finished`, which the drain loop empties. The drain loop also moves jobs that cannot start in time straight
+to `finished`. The threads need no lock, because appending to a deque and popping from it are atomic.
 """
 
 import threading
@@ -28,7 +28,11 @@ JOB_REQUEST_SECONDS = 1
 
 
 def count_idle_workers(lane: Lane, all_lanes: Collection[Lane], pool_size: int) -> int:
-    """Return how many more workers the lane's concurrency and the process's limits allow."""
+    """Return how many more worker threads may be started for a lane.
+
+    The limits are the handler's concurrency, the free connections in the pool (for atomic handlers), and
+    MAX_PARALLEL_DESTINATIONS (for the outbox, except alerts).
+    """
     available = lane.concurrency - len(lane.workers)
     if lane.is_atomic:
         in_use = sum(len(other.workers) for other in all_lanes if other.is_atomic)
@@ -59,8 +63,8 @@ class Worker:
 
     def run(self) -> None:
         """Execute jobs until none is ready or the turn is over."""
-        # Resetting the database session after each message proves that the connection works. Keeping it open
-        # therefore saves a checkout from the pool and its health check.
+        # An atomic lane keeps its connection for the whole turn, which saves a checkout and a health check per message.
+        # The session reset after each message already proves that the connection works.
         session = Session(self.reset_sql, pooled=True, keep_open=self.lane.is_atomic)
         session.close_old_connections()
         try:
@@ -77,17 +81,21 @@ class Worker:
             session.connection.close()
 
     def run_alone(self) -> None:
-        """Execute isolated jobs for one turn, and release the rest so that other lanes and drainers are not held up."""
+        """Execute jobs that must run alone, for one turn.
+
+        The jobs that remain are handed back for release, so that other lanes and drainers need not wait for them.
+        """
         try:
             self.run()
         finally:
             self.finished.extend(self.jobs)
 
     def connect_and_request_job(self, session: Session) -> None:
-        """Connect before taking a job, because non-atomic handlers can occupy the whole pool for minutes.
+        """Wait for a pooled connection. If the lane's jobs were released meanwhile, ask the drain loop for a new job.
 
-        During a long wait, the drain loop releases the waiting job to other processes. The worker then keeps its new
-        connection and requests another job. Otherwise its lane could lose every turn to those handlers.
+        Non-atomic handlers can occupy the whole pool for minutes. The worker therefore connects before it takes a job,
+        so that the drain loop can release the waiting job to other processes. If the worker then gave up its connection
+        for lack of a job, its lane might never get to run.
         """
         started = time.monotonic()
         session.connection.ensure_connection()
