@@ -1,4 +1,7 @@
-"""Load the bodies of claimed messages. JSON is returned as text, so that one bad value cannot fail a whole batch."""
+"""Load the bodies (payload, metadata and last error) of messages that a drainer has claimed.
+
+JSON columns are returned as text and decoded later, so that one undecodable value cannot fail a whole batch.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -14,12 +17,17 @@ class Body(NamedTuple):
     """The payload, metadata and last error of a message.
 
     Attributes:
+        event_data: The payload, as JSON text.
+        envelope_raw: The exact bytes of the payload, if they were stored.
         message_type: None if a perspective's row refers to an event that is not in the event store.
-        waited: How long an event has been queued, or how long an outbox message has waited for its destination.
-        event_id, stream_id, version: Set for events. A sequential perspective queues them under another stream ID.
-        is_replay: A catch-up has queued the event.
+        waited: How long an event has been queued. For an outbox message, the time since it was created or since its
+            destination's circuit breaker opened, whichever is later.
+        event_id, stream_id, version: Set for a perspective's events. `stream_id` is the stream in the event store,
+            which differs from the queued row's if the perspective is sequential (applies all streams in one order).
+        is_replay: The event was queued by a catch-up, which gives a perspective the events from before it subscribed.
         destination, scope, is_event, flags: Set for outbox messages.
-        recovery: Set for a recovered outbox message.
+        recovery: For an outbox message that recovers a dead letter, the data needed to publish it.
+            `queues.drainer.dispatch.load_messages` fills this in.
     """
 
     event_data: str
@@ -41,6 +49,8 @@ class Body(NamedTuple):
     recovery: LoadedRecovery | None = None
 
 
+# Apart from `position`, the column names are fields of `Body`. `ANY ((SELECT ...)::uuid[])` hides the array from the
+# planner, which would otherwise estimate each element separately.
 _QUERIES = {
     INBOX: """
         SELECT position, event_data::text, metadata::text, envelope_raw, received_at AS sent_at, error,
@@ -68,6 +78,6 @@ _QUERIES = {
 
 
 def load_bodies(source: str, message_ids: Sequence[UUID]) -> dict[int, Body]:
-    """Return the bodies of those messages that still exist, keyed by position."""
+    """Return the bodies of messages, keyed by their `position` column. Messages that no longer exist are left out."""
     rows = fetch_all(_QUERIES[source], [uuid_array(message_ids)])
     return {row.position: Body(**as_dict(row, without="position")) for row in rows}

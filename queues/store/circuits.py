@@ -1,4 +1,7 @@
-"""Save the state of circuit breakers. The state transitions are defined in `sql/circuits.sql`."""
+"""Save the state of the outbox's circuit breakers, which suspend publishing to a destination that keeps failing.
+
+The state transitions are defined in `sql/circuits.sql`.
+"""
 
 import json
 from collections.abc import Sequence
@@ -27,7 +30,11 @@ class DestinationStatus:
 
 
 def update_circuits(statuses: Sequence[DestinationStatus]) -> list[tuple[str, str, datetime | None]]:
-    """Apply one status per destination, and return (name, state, retry time) of each circuit that opened or closed."""
+    """Update the circuit breakers from recent publishing results, given as one status per destination.
+
+    Returns:
+        A (destination, new state, retry time) tuple for each circuit that opened or closed.
+    """
     rows = [
         {
             "name": status.destination,

@@ -1,6 +1,9 @@
-"""Find, claim, renew and release messages. The SQL and its lock order are in `sql/claim.sql` and `sql/outcomes.sql`.
+"""Find due messages, and claim them under a `Lease`, through which a drainer then renews, records or releases them.
 
-Table and function names are built from `Queue.source`, which is one of three constants.
+A drainer claims from one *lane* at a time: the messages of one type, destination or perspective. The SQL functions and
+their lock order are in `sql/claim.sql` and `sql/outcomes.sql`.
+
+Table and function names are built from `Queue.source`, which is one of three constants, so they cannot inject SQL.
 """
 
 # ruff: noqa: S608
@@ -29,18 +32,26 @@ LANE_PAGE_SIZE = 1000
 
 
 class ClaimKind(StrEnum):
-    """Messages of a stream are leased through their `wh_streams` row. Unordered messages are leased individually."""
+    """Whether a claim takes messages that belong to streams, or unordered messages, which have no stream.
+
+    The messages of a stream are leased together, through their `wh_streams` row. Unordered ones are leased
+    individually.
+    """
 
     STREAMS = "streams"
     UNORDERED = "unordered"
 
 
 class ClaimedMessage(NamedTuple):
-    """A message's row without its body.
+    """The row of a claimed message, without its body.
 
     Attributes:
-        attempts: With `delays`, `releases` and `suspect`, a stored value of `AttemptCounters`, which explains them.
-        suspect: The message may have caused a crash, and `attempts` includes one provisional attempt for it.
+        lane: The message type (inbox), destination (outbox) or perspective.
+        attempts, delays, releases: The attempt counts. See `AttemptCounters`.
+        cycle: The number of the message's stay in its queue. Each recovery of its dead letter starts a new cycle.
+        suspect: The message may have caused a crash. `attempts` then includes one attempt that does not count yet.
+        max_attempts, max_delays: The message's own limits, or None if the defaults apply.
+        dead_letter_id: Set if the message is the recovery of a dead letter.
         was_started: `attempts` includes an attempt whose start was recorded but whose result was not.
     """
 
@@ -64,17 +75,21 @@ class ClaimedMessage(NamedTuple):
 
     @property
     def counters(self) -> AttemptCounters:
-        """The stored attempts. In a queued row, the reason LEASE_EXPIRED stands for `AttemptCounters.has_crashed`."""
+        """The row's attempt counts. `has_crashed` has no column, and is stored as the failure reason LEASE_EXPIRED."""
         has_crashed = self.failure_reason == FailureReason.LEASE_EXPIRED
         return AttemptCounters(self.attempts, self.delays, self.releases, self.suspect, has_crashed)
 
 
 def admit_streams(queue: Queue) -> bool:
-    """Make a batch of new and changed streams claimable. Return True if there may be more."""
+    """Make one batch of streams with new or changed messages claimable. Return True if more streams may be waiting.
+
+    Senders only add a row to `wh_arrivals`. This creates or updates the `wh_streams` row that a claim leases.
+    """
     return bool(fetch_value(f"SELECT queues_admit_streams_{queue.source}(%s, %s)", [queue.name, ADMISSION_BATCH_SIZE]))
 
 
 _next_lane_page: dict[Queue, str] = {}
+"""For each queue, the lane at which this process's next call of `list_lanes` starts."""
 
 
 def list_lanes(queue: Queue) -> list[str]:
@@ -100,22 +115,29 @@ def find_due_lanes(
 
 
 def find_outgoing(message: MessageIdentity) -> ClaimedMessage | None:
-    """Return the current outbox row of a message, in any delivery cycle."""
+    """Return the current outbox row of a message, even if it has since been dead-lettered and recovered, or None."""
     statement = "SELECT * FROM queues_claimed_wh_outbox WHERE message_id = %s AND position = %s"
     rows = fetch_all(statement, [message.message_id, message.position])
     return ClaimedMessage(**rows[0]._asdict()) if rows else None
 
 
 def delete_outgoing(message_id: UUID) -> bool:
-    """Delete an outbox message as published, whatever its lease. Return False if it is gone. Needs a transaction."""
-    # This locks the message's stream first, and stops the stream from waiting for the message's next attempt.
+    """Delete an outbox message and count it as published, even if another drainer has leased it.
+
+    Must be called in a transaction. Returns False if the message no longer exists.
+    """
+    # Making the message due locks its stream before the message, as the lock order requires. It also stops the stream
+    # from waiting for the message's next attempt.
     execute("SELECT queues_run_now_wh_outbox(%s)", [message_id])
     return bool(fetch_value("SELECT queues_record_wh_outbox(%s, '[]')", [uuid_array([message_id])]))
 
 
 @dataclass(frozen=True)
 class Lease:
-    """The exclusive, expiring right to deliver some messages of a queue. Every write repeats the token."""
+    """A drainer's exclusive, expiring right to deliver some messages of a queue.
+
+    Every write checks `token`, so a drainer cannot change messages that another drainer has taken over.
+    """
 
     queue: Queue
     token: UUID
@@ -138,7 +160,7 @@ class Lease:
         Args:
             per_stream: The maximum number of consecutive messages of one stream.
             min_overdue: Only claim messages that have been due for this long.
-            after: Only claim unordered messages that were due after this one.
+            after: Only claim unordered messages that come after this row, by due time and position.
         """
         params: list[Any] = [self.queue.name, lane, instance_id, self.token, limit, conf().lease]
         params += [conf().generation, min_overdue]
@@ -158,7 +180,14 @@ class Lease:
         return [ClaimedMessage(**row._asdict()) for row in rows]
 
     def record_start(self, message_id: UUID, *, runs_once: bool = False) -> None:
-        """Count an attempt before the handler is called. Raises LeaseLost."""
+        """Count an attempt in the message's row before its handler is called.
+
+        Args:
+            runs_once: The handler is not atomic and has only one attempt, so this attempt must never be refunded.
+
+        Raises:
+            LeaseLost: The message is no longer held under this lease.
+        """
         if not self._call("start", message_id, runs_once):
             raise LeaseLost
 
@@ -180,9 +209,10 @@ class Lease:
     def build_record_sql(
         self, succeeded: list[UUID], retries: list[dict[str, Any]], stream_ids: Collection[UUID]
     ) -> str:
-        """Return the query of `record`, which counts the messages that it has written.
+        """Return the SQL query that `record` runs. The query returns the number of messages deleted or updated.
 
-        It has no parameters, so it can share a round trip with other statements.
+        The values are inlined instead of passed as parameters, so that the query can share a round trip with other
+        statements.
         """
         source = self.queue.source
         token = f"'{self.token}'"
@@ -199,7 +229,7 @@ class Lease:
         return int(self._call("renew", message_ids, stream_ids, conf().lease))
 
     def release(self, message_ids: Collection[UUID], stream_ids: Collection[UUID]) -> None:
-        """Make messages and streams claimable again without counting an attempt. Ignores those no longer held."""
+        """Make messages and streams claimable again without counting an attempt, if this lease still holds them."""
         if message_ids or stream_ids:
             self._call("release", uuid_array(message_ids), uuid_array(stream_ids))
 

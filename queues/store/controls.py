@@ -1,4 +1,7 @@
-"""Database operations behind operator actions on queued messages and streams."""
+"""Database operations behind operator actions on queued messages and streams, such as "stop" and "run now".
+
+`source` is the name of the inbox, outbox or perspective table. Most of the SQL is in `sql/controls.sql`.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -10,7 +13,11 @@ from queues.db import execute, fetch_all, fetch_value, uuid_array
 
 
 class StopResult(StrEnum):
-    """The result of `stop`. REVOKED means that the message was stopped and a drainer's lease was revoked."""
+    """The result of `stop`.
+
+    REVOKED means that the message was stopped and a drainer's lease on it was revoked. ALREADY means that the message
+    had been stopped before.
+    """
 
     STOPPED = "stopped"
     REVOKED = "revoked"
@@ -18,7 +25,11 @@ class StopResult(StrEnum):
 
 
 class RunNowResult(StrEnum):
-    """The result of `run_now`. WAITING (already due) and IN_FLIGHT leave the message unchanged."""
+    """The result of `run_now`.
+
+    DUE means that the message was made due. It is unchanged if it was already due (WAITING) or being processed
+    (IN_FLIGHT).
+    """
 
     DUE = "due"
     WAITING = "waiting"
@@ -44,12 +55,15 @@ def run_now(source: str, message_id: UUID) -> RunNowResult | None:
 
 
 def run_many_now(source: str, message_ids: Sequence[UUID]) -> None:
-    """Make the messages from `lock_unclaimed` due immediately."""
+    """Make several messages due immediately. The caller must have locked them with `lock_unclaimed`."""
     execute(f"SELECT queues_run_now_{source}(id) FROM unnest(%s::uuid[]) AS id", [uuid_array(message_ids)])  # noqa: S608 - a constant
 
 
 def lock_unclaimed(source: str, message_ids: Sequence[UUID]) -> set[UUID]:
-    """Keep workers from claiming messages until the transaction ends. Return those that none has claimed already."""
+    """Lock the messages that no worker has claimed, and return their IDs.
+
+    Workers cannot claim these messages until the transaction ends.
+    """
     return set(fetch_value(f"SELECT queues_lock_unclaimed_{source}(%s::uuid[])", [uuid_array(message_ids)]))
 
 
@@ -69,6 +83,8 @@ def database_now() -> datetime:
     return now
 
 
+# For each (queue, stream) pair, only the branch for that queue's table returns rows. The queue of a perspective is
+# named "wh_perspective_events:<perspective>".
 _COUNT_MESSAGES_SQL = """
 SELECT k.queue, k.stream_id, b.n
   FROM unnest(%s::text[], %s::uuid[]) AS k(queue, stream_id)

@@ -1,4 +1,8 @@
-"""Lifetime message counters for each source, stored as totals plus pending deltas."""
+"""Lifetime counters of the messages that have entered and left each source (inbox, outbox, perspectives).
+
+Writers do not update a shared counter row, for which they would contend. They insert *deltas*, rows that hold an
+increment. `roll_up` periodically moves the deltas into the totals, and `get_counters` adds up both.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -47,10 +51,10 @@ def get_counters() -> Mapping[str, Counters]:
 
 
 def roll_up(limit: int = 1_000_000) -> int:
-    """Add pending deltas to the totals, until a batch is not full or `limit` is reached. Return the number processed.
+    """Move pending deltas into the counter totals, in batches. Return the number of deltas moved.
 
-    While a backup or another old snapshot keeps PostgreSQL from removing deleted deltas, each batch has to skip them
-    all. New deltas arrive in that time, so a roll-up that waited for an empty batch might not end.
+    Stops once `limit` is reached or a batch is not full. Waiting for an empty batch might never end: during a backup,
+    PostgreSQL cannot vacuum the deleted deltas, so each batch is slow enough for new deltas to arrive.
     """
     total = 0
     while total < limit:

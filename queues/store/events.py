@@ -1,4 +1,9 @@
-"""Database access for the event store and the perspectives' cursors."""
+"""Database access for the event store, and for the cursors of perspectives (read models that are built from events).
+
+An event has a *version*, which numbers it within its stream, and a *position*, which orders it among all events. A
+perspective has one *cursor* per stream, which stores the highest version that the perspective has applied. A *rebuild*
+applies the events to a perspective again.
+"""
 
 from collections.abc import Iterator
 from uuid import UUID
@@ -15,7 +20,19 @@ PAGE_SIZE = 100
 
 
 def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
-    """Append an event. Return the result code and version documented in `events.sql`."""
+    """Append an event to its stream.
+
+    Args:
+        expected_version: The version that the stream must be at (0 for a new stream), or None to skip the check.
+
+    Returns:
+        A result code and a version, which is one of:
+
+        - "appended" and the version of the new event;
+        - "present" and the version of the event that already has this ID;
+        - "conflict" and the stream's current version, which differs from `expected_version`;
+        - "other_stream" and 0, if the ID belongs to an event of another stream.
+    """
     params = [
         row.message_id,
         row.stream_id,
@@ -31,7 +48,7 @@ def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
 
 
 def iter_events(events: QuerySet[StoredEvent]) -> Iterator[StoredEvent]:
-    """Yield events of one stream in order."""
+    """Yield `events`, which must all belong to one stream, in version order. Loads PAGE_SIZE events at a time."""
     last_version = 0
     while page := list(events.filter(version__gt=last_version).order_by("version")[:PAGE_SIZE]):
         yield from page
@@ -39,18 +56,24 @@ def iter_events(events: QuerySet[StoredEvent]) -> Iterator[StoredEvent]:
 
 
 def next_position() -> int:
-    """Return a position after that of every event so far, committed or not, and before that of every later event."""
+    """Reserve and return an event position that separates all existing events, even uncommitted, from future ones."""
     return int(fetch_value("SELECT nextval(pg_get_serial_sequence('wh_event_store', 'position'))"))
 
 
 def start_applying(perspective: str, stream_id: UUID) -> int | None:
-    """Prevent a rebuild until the transaction ends, and return the cursor's version. Return None during a rebuild."""
+    """Return the version of a perspective's cursor for a stream, or None if a rebuild is in progress.
+
+    Takes a shared lock that keeps a rebuild from starting until the transaction ends.
+    """
     version: int | None = fetch_value("SELECT queues_start_applying(%s, %s)", [perspective, stream_id])
     return version
 
 
 def lock_for_rebuild(perspective: str, stream_id: UUID) -> None:
-    """Wait for drainers that apply the events of a stream, or ALL_STREAMS. Exclude them until the transaction ends."""
+    """Keep drainers from applying a stream's events to the perspective until the transaction ends.
+
+    Waits for the drainers that are applying them now. Pass ALL_STREAMS as `stream_id` to lock every stream.
+    """
     execute("SELECT pg_advisory_xact_lock(queues_rebuild_lock(%s, %s))", [perspective, stream_id])
 
 
@@ -66,7 +89,10 @@ def get_cursor_version(perspective: str, stream_id: UUID) -> int:
 
 
 def advance_cursor(perspective: str, stream_id: UUID, event_id: UUID, version: int) -> bool:
-    """Advance a cursor to an event and lock it. Return False if it is already at or past that version."""
+    """Move a perspective's cursor for a stream to `version`, and lock the cursor until the transaction ends.
+
+    Returns False, and leaves the cursor unchanged, if it is already at or past that version.
+    """
     sql = """
         INSERT INTO wh_perspective_cursors AS c (perspective_name, stream_id, last_event_id, version, processed_at)
         VALUES (%s, %s, %s, %s, clock_timestamp())
@@ -79,7 +105,10 @@ def advance_cursor(perspective: str, stream_id: UUID, event_id: UUID, version: i
 
 
 def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, position: int) -> bool:
-    """Return True if one of these versions is queued after `position`. Recovered dead letters do not count."""
+    """Return True if a stream's event with one of `versions` is in the perspective's queue, behind `position`.
+
+    `position` is a position in the queue. Events that were queued again by the recovery of a dead letter are ignored.
+    """
     sql = """
         SELECT EXISTS (
             SELECT FROM wh_event_store e
@@ -91,25 +120,31 @@ def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, posi
 
 
 def has_applied(perspective: str, event_type: str, *, after: int) -> bool:
-    """Return True if the perspective's cursors have passed an event of a type, after a position, that is not dead."""
+    """Return True if the perspective has applied an event of `event_type` whose position is greater than `after`.
+
+    An event counts as applied if its stream's cursor has reached it, unless the event is dead-lettered.
+    """
     sql = "SELECT true FROM queues_list_events(%s, %s, %s, %s, NULL) WHERE is_passed AND NOT is_dead LIMIT 1"
     return bool(fetch_value(sql, [perspective, event_type, after, next_position()]))
 
 
 def has_unqueued(perspective: str, event_type: str, *, after: int, end: int) -> bool:
-    """Return True if an event of a type, in a range of positions, is neither queued for the perspective nor dead."""
+    """Return True if an event of `event_type` is neither in the perspective's queue nor among its dead letters.
+
+    Only considers events with `after < position <= end`.
+    """
     sql = "SELECT true FROM queues_list_events(%s, %s, %s, %s, NULL) WHERE NOT (is_queued OR is_dead) LIMIT 1"
     return bool(fetch_value(sql, [perspective, event_type, after, end]))
 
 
 def get_appending_transactions(*, include_snapshots: bool) -> set[str]:
-    """Return the virtual ids of other sessions' open transactions that have written to the event store.
+    """Return the virtual transaction IDs of other sessions' open transactions that have written to the event store.
 
     Args:
-        include_snapshots: Also return those that hold a snapshot and could still write. Under REPEATABLE READ, their
-            appends would not see a subscription that was stored after the snapshot.
+        include_snapshots: Also return the transactions that hold a snapshot and have permission to append events. Under
+            REPEATABLE READ, their appends would not see a subscription that was stored after the snapshot.
     """
-    execute("SELECT pg_stat_clear_snapshot()")
+    execute("SELECT pg_stat_clear_snapshot()")  # PostgreSQL caches `pg_stat_activity` until the transaction ends.
     rows = fetch_all(
         """
         SELECT virtualtransaction FROM pg_locks

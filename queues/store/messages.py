@@ -20,10 +20,12 @@ MAX_INSERT_ATTEMPTS = 5
 
 @dataclass(frozen=True, kw_only=True)
 class MessageRow:
-    """The column values of a new message. `event_data`, `metadata` and `scope` are JSON text.
+    """The column values of a new message. `event_data` (the payload), `metadata` and `scope` are JSON text.
 
     Attributes:
-        deduplicate: Record the id, and skip the message if the id was recorded before. Generated ids do not need this.
+        deduplicate: Record the ID, and skip the message if the ID was recorded before. Generated IDs do not need this.
+        envelope_raw: The exact bytes of the payload, if they must be kept.
+        envelope_bytes: The size of the payload.
     """
 
     message_id: UUID
@@ -42,14 +44,15 @@ class MessageRow:
     flags: int | None = None
 
 
-# The ids are locked in sorted order, so that concurrent senders do not deadlock.
+# Returns (message_id, is_new). The IDs are locked in sorted order, so that concurrent senders do not deadlock.
 _RECORD_IDS = """
 INSERT INTO wh_message_deduplication AS d (message_id) SELECT m FROM unnest(%s::uuid[]) AS m ORDER BY m
 ON CONFLICT (message_id) DO UPDATE SET observation_count = d.observation_count + 1
 RETURNING message_id, observation_count = 1
 """
 
-# {extra} is the one column in which the inbox and the outbox differ.
+# The end of an INSERT, which reads the messages from one JSON array and keeps their order. {extra} is the one column in
+# which the two tables differ: `handler_name` for the inbox, and `destination` for the outbox.
 _VALUES = """
 SELECT m.message_id, m.message_type, m.event_data::jsonb, m.metadata::jsonb, decode(m.envelope_raw, 'base64'),
        m.envelope_bytes, m.stream_id, clock_timestamp() + m.delay_ms * interval '1 millisecond', m.max_attempts,
@@ -82,12 +85,16 @@ def insert(rows: Sequence[MessageRow]) -> set[UUID]:
 
 
 def delete_unclaimed(message_id: UUID) -> bool:
-    """Delete an inbox message and its deduplication ID. Return False if `sql/cancel.sql` does not allow that."""
+    """Cancel an inbox message by deleting it and its deduplication ID. Return True if the message was deleted.
+
+    A message cannot be cancelled once it has been claimed, attempted or stopped, or if it is a recovery or a call of a
+    dead-letter hook. See `sql/cancel.sql`.
+    """
     return bool(fetch_value("SELECT queues_cancel(%s)", [message_id]))
 
 
 def insert_outgoing(row: MessageRow, destination: str) -> bool:
-    """Insert a message into the outbox. Return False if it already has a message with this id and destination.
+    """Insert a message into the outbox. Return False if a message with this ID is already queued for `destination`.
 
     Raises:
         InvalidMessage: The id belongs to a message for another destination.

@@ -39,17 +39,18 @@ def exists_for_next_month() -> bool:
 
 
 def drop_expired(days: int) -> int:
-    """Drop the partitions whose month ended more than `days` days ago. Return the number dropped.
+    """Drop the delivery log's partitions whose month ended more than `days` days ago. Return the number dropped.
 
-    Must run outside a transaction. Each partition is marked, detached and dropped in separate steps. The mark lets
-    the next call finish an interrupted drop, without touching tables that an administrator detached to archive.
+    Must run outside a transaction. Each partition is first marked as expired, then detached, then dropped. If a call is
+    interrupted after detaching a partition, the mark tells the next call to drop it. A table that an administrator has
+    detached in order to archive it has no mark, and is left alone.
     """
     sql = "SELECT relname, attached, pending FROM queues_expired_log_partitions(%s) ORDER BY relname LIMIT %s"
     partitions = fetch_all(sql, [days, MAX_DROPS_PER_CALL])
     dropped = 0
     for name, is_attached, is_detach_pending in partitions:
         try:
-            if is_detach_pending:
+            if is_detach_pending:  # An earlier DETACH CONCURRENTLY was interrupted.
                 _execute_with_lock_timeout(f'ALTER TABLE delivery_log DETACH PARTITION "{name}" FINALIZE')
             elif is_attached:
                 _execute_with_lock_timeout("SELECT queues_mark_log_partition(%s)", [name])
@@ -70,7 +71,7 @@ def _execute_with_lock_timeout(statement: str, params: Sequence[str] | None = No
 
 
 def _detach_concurrently(name: str) -> None:
-    # CONCURRENTLY cannot run in a transaction, which rules out SET LOCAL. A timer cancels the statement instead.
+    # CONCURRENTLY cannot run in a transaction, so `SET LOCAL lock_timeout` is unavailable. A timer cancels it instead.
     with connection.cursor() as cursor:
         timer = Timer(LOCK_TIMEOUT_SECONDS, connection.connection.cancel)
         timer.start()

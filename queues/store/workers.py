@@ -1,4 +1,7 @@
-"""Read and write `wh_service_instances`. All ages are measured on the database clock."""
+"""Read and write the heartbeats of worker processes, which have one row each in `wh_service_instances`.
+
+All times come from the database clock. A *build* is a deployed version of the code, and is stored as `generation`.
+"""
 
 import json
 import os
@@ -21,6 +24,8 @@ class RunningMessage(NamedTuple):
     seconds: float
 
 
+# `||` merges JSON objects, so an update keeps the metadata keys that this heartbeat leaves out. The key "message"
+# describes the running message. It is null without one, because `NULL || ...` is NULL.
 _SAVE_HEARTBEAT = """
 INSERT INTO wh_service_instances AS i (instance_id, service_name, host_name, process_id, metadata)
 VALUES (%s, %s, %s, %s, %s::jsonb || jsonb_build_object(
@@ -43,14 +48,14 @@ def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: Runn
 
 
 class WorkerIdentity(NamedTuple):
-    """A process and its build. `generation` is empty if the build is unknown."""
+    """The ID of a worker process, and the build that it runs. `generation` is "" if the build is unknown."""
 
     instance_id: UUID
     generation: str
 
 
 def load_identity(instance_id: UUID) -> WorkerIdentity:
-    """Return a process with the build of its last heartbeat, if it has sent one."""
+    """Return the identity of a worker process, with the build that its last heartbeat reported, or "" if none did."""
     statement = "SELECT (SELECT metadata ->> 'generation' FROM wh_service_instances WHERE instance_id = %s)"
     return WorkerIdentity(instance_id, fetch_value(statement, [instance_id]) or "")
 
@@ -65,7 +70,10 @@ def mark_stopped(instance_id: UUID) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class Build:
-    """The handlers of all live workers of one service and build. `name` is None if they report no build."""
+    """The message types and perspectives that the live workers of one build of a service can handle.
+
+    `name` identifies the build (the deployed version), and is None if the workers report none.
+    """
 
     service: str
     name: str | None
