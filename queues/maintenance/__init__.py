@@ -1,6 +1,18 @@
-"""Periodic work: polling for due messages, expiring the IDs that detect duplicates, and statistics.
+"""Maintenance of the queues: polling for due messages, running periodic jobs, and statistics.
 
-Start with `poller`, which the Celery tasks call. It wakes sources through `polling`, asks `periodic` which work is due,
-and passes that work to `runner`. `merging` skips redundant wake-ups. `main_process` is the thread in a worker's main
-process, which uses `ticks` to notice that beat has stopped.
+Start with `poller`, which the Celery tasks call. It wakes the sources that have due messages through `polling`, asks
+`periodic` which jobs are due, and passes those jobs to `runner`. `merging` skips redundant wake-ups. `main_process` is
+a thread in a worker's main process, which uses `ticks` to notice that Celery beat has stopped.
+
+Three modules stand alone: `deduplication` deletes old message IDs, `stats` counts queued messages, and `stranded` finds
+messages that have no handler or route.
+
+Terms:
+
+- A *source* is the table of the inbox, the outbox or the perspectives. To *drain* a source is to deliver its due
+  messages (see `queues.drainer`).
+- A *wake-up* is a Celery task that tells a worker to drain a source, or to poll.
+- A *poll* sends a wake-up for each source that has due messages, and starts the periodic jobs that are due.
+- A *tick* is the Celery task that beat sends every POLL_INTERVAL_SECONDS. Each tick causes a poll.
+- A *periodic job* is a function that workers call on a schedule, such as a clean-up. A *run* is one such call.
 """

@@ -1,4 +1,4 @@
-"""Retention of the message ids that the inbox stores to detect duplicates."""
+"""Delete old rows of `SeenMessage`, the message IDs that the inbox stores to detect duplicates."""
 
 from datetime import timedelta
 
@@ -14,9 +14,10 @@ MAX_PAGES = 1_000
 
 
 def delete_expired() -> int:
-    """Delete ids older than DEDUPLICATION_DAYS, unless their message is still queued or dead-lettered.
+    """Delete the IDs that are older than DEDUPLICATION_DAYS, and return how many were deleted.
 
-    Each page of ids is committed separately. Returns the number of ids deleted.
+    An ID is kept while its message is still queued, or is an unrecovered dead letter. Each page of IDs is committed
+    separately.
     """
     days = conf().deduplication_days
     if days is None:
@@ -36,6 +37,7 @@ def delete_expired() -> int:
             deletable_ids -= store.find_unrecovered(INBOX, ids) | store.find_unrecovered(BROKER, ids)
         count, _by_model = SeenMessage.objects.filter(~is_queued, pk__in=deletable_ids).delete()
         deleted += count
+        # Keyset pagination: continue after this page, so that the IDs which were kept are not read again.
         seen_at, last_id = page[-1]
         remaining = expired.filter(first_seen_at__gte=seen_at).exclude(first_seen_at=seen_at, pk__lte=last_id)
     return deleted

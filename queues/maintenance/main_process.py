@@ -1,7 +1,10 @@
-"""The thread in a worker's main process, for the duties that a tick on another worker cannot take over.
+"""A background thread in each Celery worker's main process, for duties that cannot be left to Celery beat.
 
-The thread finishes the worker's start-up, reads the crash journals on this host, and sends ticks if beat has stopped.
-On a worker that receives no ticks, the thread wakes the worker's own sources instead of watching beat.
+Beat's periodic task, the *tick*, reaches only one worker, and stops when beat stops. So this thread:
+
+- does the part of the worker's start-up that needs the database, and retries until that succeeds;
+- recovers the messages of crashed drainers, whose crash journals are files on this host;
+- sends ticks if beat has stopped or, on a worker that receives no ticks, polls for the worker's due messages.
 """
 
 import time
@@ -20,7 +23,7 @@ BEAT_CHECK_SECONDS = 30
 
 
 def start_watching(celery_queues: Collection[str]) -> None:
-    """Start the thread, unless the worker's Celery queues receive neither drains nor ticks."""
+    """Start the background thread, unless neither drain tasks nor beat's ticks are sent to `celery_queues`."""
     sources = poller.get_sources(celery_queues)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if sources or receives_ticks:
@@ -28,6 +31,7 @@ def start_watching(celery_queues: Collection[str]) -> None:
 
 
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
+    """Do the thread's duties once per poll interval, until the worker shuts down. Errors are only logged."""
     is_starting = True
     check_beat_at = time.monotonic() + BEAT_CHECK_SECONDS
     while not shutdown.is_requested():
@@ -35,8 +39,8 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
             if is_starting:
                 _prepare_worker(sources)
                 is_starting = False
-            recover_crashed_drains()  # The journals are on this host.
-            if not receives_ticks:  # The worker that does may be stopped, or may not exist.
+            recover_crashed_drains()  # Workers on other hosts cannot read this host's crash journals.
+            if not receives_ticks:  # The worker that receives the ticks may be stopped, or may not exist.
                 polling.wake_due_sources(sources)
             elif time.monotonic() >= check_beat_at:
                 is_beat_late = _stand_in_for_beat()
@@ -57,7 +61,8 @@ def _prepare_worker(sources: Collection[str]) -> None:
 
 
 def _stand_in_for_beat() -> bool:
-    """Send a tick if beat's are late, and return whether they are."""
+    """If the ticks from Celery beat are late, send a tick in beat's place and return True."""
     if is_late := ticks.is_tick_late():
+        # The argument is the task's `is_from_worker`.
         wakeups.send(wakeups.Wakeup(task=schedule.TICK_TASK, role=schedule.get_tick().role, args=(True,)))
     return is_late

@@ -1,8 +1,10 @@
-"""Merge a backlog of wake-ups, so that a worker gets through the backlog with a few queries a second.
+"""Skip redundant wake-ups, so that a worker clears a backlog of them with only a few queries a second.
 
-Wake-ups pile up in the broker while workers are stopped or busy, and most of them then find nothing to do. Each process
-remembers what it has done recently. A task that would only repeat that work sends a delayed wake-up instead. Losing
-this state is harmless: a new process makes a few more queries.
+A wake-up is a Celery task that asks for a drain or a poll. Wake-ups pile up in the broker while workers are stopped or
+busy, and most of them then find nothing to do. So each process remembers when it last drained and polled. A task that
+comes too soon afterwards is *merged*: it makes no query, and only requests one delayed wake-up.
+
+This state is kept in memory. Losing it is harmless: a new process makes a few more queries.
 """
 
 import math
@@ -16,7 +18,7 @@ from queues.workers import schedule, wakeups
 MAX_EMPTY_DRAINS = 10
 """After this many drains in a row have found nothing, the process is working through a backlog of wake-ups."""
 MERGE_SECONDS = 0.25
-"""For this long after a poll, or a drain of such a backlog, further wake-ups are merged into a single later one."""
+"""Wake-ups are merged for this long after a poll, or after an empty drain once MAX_EMPTY_DRAINS is reached."""
 
 
 @dataclass
@@ -51,26 +53,26 @@ def record_drain(source: str, *, was_empty: bool) -> None:
 
 
 def should_merge_drain(source: str) -> bool:
-    """Return True if this process keeps finding the source empty, and last did so within MERGE_SECONDS."""
+    """Return True if a drain can be postponed, because the latest drains of `source` were empty and one just ended."""
     return _empty_drains[source] >= MAX_EMPTY_DRAINS and _since_drain[source].seconds < MERGE_SECONDS
 
 
 def drain_later(source: str) -> None:
-    """Request a drain after MERGE_SECONDS, in case the merged wake-up was sent for a new message."""
+    """Request a drain after MERGE_SECONDS, in case the wake-up that was skipped announced a new message."""
     wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], delay_seconds=MERGE_SECONDS))
 
 
 def should_record_tick() -> bool:
-    """Return True unless this process has recorded a tick from beat within TICK_PRECISION."""
+    """Return True if a tick from Celery beat should be saved. A process saves at most one per TICK_PRECISION."""
     return since_recorded_tick.seconds >= TICK_PRECISION.total_seconds()
 
 
 def should_merge_poll() -> bool:
-    """Return True if this process has polled within MERGE_SECONDS."""
+    """Return True if a poll can be postponed, because this process has polled within the last MERGE_SECONDS."""
     return since_poll.seconds < MERGE_SECONDS
 
 
 def poll_later() -> None:
-    """Request a poll after MERGE_SECONDS, in case work has become due since the last poll."""
+    """Request a poll after MERGE_SECONDS, in case a message or periodic job has become due since the last poll."""
     role = schedule.get_tick().role
     wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=role, delay_seconds=MERGE_SECONDS))

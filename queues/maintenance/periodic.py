@@ -1,7 +1,7 @@
-"""Define the periodic work, and decide which work is due.
+"""Define periodic jobs, and decide which of them are due.
 
-Due times are rows of `DueWork`, so it does not matter which process asks, how often or how late. `runner`
-runs the work that `find_due` returns.
+Each `PeriodicJob` has a `DueWork` row, which stores its due time and its latest run. So it does not matter which
+process checks for due jobs, how often or how late. `runner` runs the jobs that `find_due` returns.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -16,26 +16,30 @@ from queues.models import DueWork
 from queues.workers import schedule
 
 MAX_INTERRUPTIONS = 2
-"""Work that was interrupted this often in a row may be killing its process, and no longer runs beside handlers."""
+"""A job that is interrupted this often in a row may be crashing its process, so it no longer runs beside handlers."""
 
 
 class NothingDone(Exception):
-    """The work has done nothing this time, which is neither a success nor a failure."""
+    """Raised by a periodic job to end its run as neither a success nor a failure."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PeriodicJob:
-    """A piece of periodic work. It must be safe to repeat and to interrupt.
+    """A function that workers call on a schedule. It must be safe to repeat and to interrupt.
 
     Attributes:
-        function: Works for about DRAIN_SECONDS at most. It returns True to be due again at once.
-        seconds: The interval.
-        entry: A beat entry whose schedule replaces the interval. The work does not run while that is disabled.
-        role: A key of CELERY_QUEUES. Only workers that consume that queue run the work. None means any worker.
-        is_needed: Returns a condition on the work's row. While it holds, every tick runs the work.
-        only_if_needed: `is_needed` covers everything, so the function need not be called while it is false.
-        is_urgent: Alerts depend on the work. If slow work occupies the connections for periodic work, it runs on the
-            connection for short queries, so it must never wait for another service.
+        name: Identifies the job, and is the primary key of its `DueWork` row.
+        function: Should return within about DRAIN_SECONDS. If it returns True, the job is due again at once.
+        seconds: The interval between the starts of two runs.
+        entry: A Celery beat entry whose schedule replaces `seconds`. The job does not run while the entry is disabled.
+        role: A key of the CELERY_QUEUES setting. Only workers that consume that queue run the job. None means any
+            worker.
+        is_needed: Returns a query condition, such as `Q(Exists(...))`, that is evaluated on the job's row. While the
+            condition is true, the job is due at every poll, without waiting for its interval.
+        only_if_needed: The job has nothing to do while `is_needed` is false. A scheduled run is then recorded as a
+            success without calling `function`.
+        is_urgent: Alerts depend on the job. If slow jobs occupy all the database connections for periodic jobs, this
+            job runs on the connection for short queries, so it must never wait for another service.
     """
 
     name: str
@@ -49,12 +53,18 @@ class PeriodicJob:
 
 
 PROVIDERS: list[Callable[[], Iterable[PeriodicJob]]] = []
-"""Functions that list the periodic work of an app. Apps extend this list while Django starts."""
+"""Functions that list the periodic jobs of an app. Apps extend this list while Django starts."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PeriodicJobState:
-    """A piece of work and its row at the database time `now`. `timetable` is that of its beat entry, if it has one."""
+    """A snapshot of a periodic job and its `DueWork` row.
+
+    Attributes:
+        now: The time of the snapshot, on the database clock.
+        is_needed: The value of the job's `is_needed` condition, or False if the job has none.
+        timetable: The schedule of the job's Celery beat entry, or None if the job has a fixed interval.
+    """
 
     job: PeriodicJob
     row: DueWork
@@ -72,7 +82,7 @@ class PeriodicJobState:
 
     @property
     def interruptions(self) -> int:
-        """The number of consecutive runs that lost their process or were given up as hanging."""
+        """The number of consecutive runs whose lease expired, because their process crashed or they hung."""
         has_expired_lease = self.row.lease_expiry is not None and not self.is_running
         if has_expired_lease:  # The row counts this interruption only when the next run starts.
             return self.row.interruptions + 1
@@ -80,7 +90,7 @@ class PeriodicJobState:
 
     @property
     def due_at(self) -> datetime | None:
-        """When the work runs next, or None if it is disabled."""
+        """When the job runs next, or None if it is disabled or its schedule has no further time."""
         if not self.is_enabled:
             return None
         due_at = self.row.due_at or self._get_time_after(self.row.started_at)
@@ -90,11 +100,12 @@ class PeriodicJobState:
 
     @property
     def overdue(self) -> timedelta:
-        """How long a successful run has been outstanding. Work that fails, hangs or is killed is overdue too."""
+        """How long ago the job should have succeeded again, or zero. Runs that fail or hang do not reset this."""
         expected_at = self._get_time_after(self.row.succeeded_at)
         return max(self.now - expected_at, timedelta(0)) if expected_at else timedelta(0)
 
     def _get_time_after(self, last_run_at: datetime | None) -> datetime | None:
+        """Return the job's next scheduled time after `last_run_at`, or its first one if `last_run_at` is None."""
         if self.timetable:
             return self.timetable.get_next_time(last_run_at, since=self.row.created_at, now=self.now)
         if last_run_at is None:
@@ -103,17 +114,20 @@ class PeriodicJobState:
 
 
 def get_periodic_jobs() -> list[PeriodicJob]:
-    """Return the periodic work of all apps."""
+    """Return the periodic jobs of all apps."""
     return [job for provider in PROVIDERS for job in provider()]
 
 
 def create_rows() -> None:
-    """Create the missing rows. New work is due at once, unless its beat entry has a crontab."""
+    """Create the missing `DueWork` rows. A new job is due at once, unless its beat entry has a crontab schedule."""
     DueWork.objects.bulk_create([DueWork(name=job.name) for job in get_periodic_jobs()], ignore_conflicts=True)
 
 
 def get_states(jobs: Sequence[PeriodicJob] | None = None) -> list[PeriodicJobState]:
-    """Return the state of each piece of work that has a row. Makes one query, and one for each beat entry."""
+    """Return the states of `jobs` (by default, all periodic jobs), leaving out jobs that have no `DueWork` row.
+
+    Makes one query, and usually one more for each job that has a Celery beat entry.
+    """
     jobs = get_periodic_jobs() if jobs is None else jobs
     conditions = [When(Q(name=job.name) & job.is_needed(), then=True) for job in jobs if job.is_needed]
     queryset = DueWork.objects.annotate(now=Now(), is_needed=Case(*conditions, default=False))
@@ -127,19 +141,20 @@ def get_states(jobs: Sequence[PeriodicJob] | None = None) -> list[PeriodicJobSta
 
 
 def make_due(name: str) -> None:
-    """Make work due now. If it is running, it runs again afterwards."""
+    """Make the periodic job called `name` due now. If the job is running, it runs again afterwards."""
     DueWork.objects.filter(name=name).update(due_at=Now())
 
 
 def find_due(
     celery_queues: Collection[str] | None = None, *, beside_handlers: bool = False, everything: bool = False
 ) -> list[PeriodicJobState]:
-    """Return the work that is due and not running, starting with the work that has waited longest.
+    """Return the periodic jobs that are due and not running, starting with the job that has waited longest.
 
     Args:
-        celery_queues: The queues that this worker consumes. None means all.
-        beside_handlers: This process is running handlers, which would be blamed if the work killed it.
-        everything: Also return enabled work that is not due, and keep the order in which the apps list it.
+        celery_queues: The Celery queues that this worker consumes, which select jobs by `role`. None means all.
+        beside_handlers: This process is running message handlers. Jobs that have reached MAX_INTERRUPTIONS are then
+            left out, because a crash would be blamed on the handlers' messages.
+        everything: Also return the enabled jobs that are not due, and keep the order in which the apps list them.
     """
     jobs = [
         job
@@ -153,14 +168,16 @@ def find_due(
     states = [state for state in states if state.is_enabled and not state.is_running]
     if beside_handlers:
         states = [state for state in states if state.interruptions < MAX_INTERRUPTIONS]
-    if everything:  # Earlier work of this pass can make later work needed.
+    if everything:  # Treat every job as needed, because an earlier job in the list can create work for a later one.
         return [replace(state, is_needed=True) for state in states]
     due = [state for state in states if state.due_at and state.due_at <= state.now]
     return sorted(due, key=_get_start_of_wait)
 
 
 def _get_start_of_wait(state: PeriodicJobState) -> datetime:
-    # Nothing records when work became needed. If that counted as now, work with a backlog would always come before it.
+    """Return the time since which a due job counts as waiting."""
+    # Nothing records when `is_needed` became true, so use the job's last start. Using the current time would always put
+    # the job behind other jobs that have a backlog.
     if state.is_needed and state.row.started_at:
         return state.row.started_at
     return state.due_at or state.now

@@ -1,7 +1,8 @@
-"""Poll from a Celery task. A poll wakes the sources that have due messages, and starts the due periodic work.
+"""Run polls from Celery tasks. A poll requests drains for due messages, and starts the periodic jobs that are due.
 
-Ticks normally cause the polls. But a tick waits in the broker while slow tasks occupy all of a worker's processes, so a
-process also polls while it drains and while it waits for periodic work.
+Normally each *tick*, the periodic task from Celery beat, causes a poll. But a tick waits in the broker while slow tasks
+occupy all of a worker's processes. So a process also polls while it drains messages (`poll_in_background`) and while it
+waits for periodic jobs to finish (`_wait_for_periodic_jobs`).
 """
 
 import threading
@@ -24,7 +25,7 @@ log = get_logger(__name__)
 
 
 def get_celery_queues(task: Task) -> set[str]:
-    """Return the Celery queues that the task's worker consumes. Outside a worker, return all of our queues."""
+    """Return the Celery queues that the task's worker consumes. Outside a worker, return all of CELERY_QUEUES."""
     if _is_outside_worker(task):
         return set(conf().get_celery_queues())
     return set(task.app.amqp.queues.consume_from)
@@ -35,12 +36,12 @@ def _is_outside_worker(task: Task) -> bool:
 
 
 def get_sources(celery_queues: Collection[str]) -> list[str]:
-    """Return the sources whose wake-ups are sent to these Celery queues."""
+    """Return the sources (inbox, outbox, perspectives) whose drain tasks are sent to one of `celery_queues`."""
     return [source for source, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
 
 
 def poll_or_merge(task: Task) -> None:
-    """Poll and wait for the periodic work. If this worker process has only just polled, request a later poll."""
+    """Poll, and wait for the periodic jobs that start. If this worker process has just polled, poll later instead."""
     if not _is_outside_worker(task) and merging.should_merge_poll():
         merging.poll_later()
     else:
@@ -48,14 +49,18 @@ def poll_or_merge(task: Task) -> None:
 
 
 def poll_if_due(task: Task) -> None:
-    """Poll and wait for the periodic work, unless this process has polled within the poll interval."""
+    """Poll and wait for the periodic jobs that start, unless this process has polled within POLL_INTERVAL_SECONDS."""
     if _is_poll_due():
         _poll_and_wait(task)
 
 
 @contextmanager
 def poll_in_background(celery_queues: Collection[str], *, draining: Collection[str]) -> Iterator[Future[None]]:
-    """Poll every second on a thread, while the block drains the sources in `draining`.
+    """Poll every second on a background thread for the duration of the `with` block.
+
+    Args:
+        celery_queues: The Celery queues that this worker consumes.
+        draining: The sources that the block is draining. The polls send no wake-ups for these.
 
     Yields:
         The future of the thread, which may still be finishing a poll after the block has ended.
@@ -74,7 +79,7 @@ def poll_in_background(celery_queues: Collection[str], *, draining: Collection[s
 
 
 def finish_background_polls(thread: Future[None], celery_queues: Collection[str]) -> None:
-    """Wait for the thread of `poll_in_background`, and for the periodic work that this process has started."""
+    """Wait for the thread of `poll_in_background`, and for the periodic jobs that this process has started."""
     wait([thread], timeout=conf().drain_seconds)
     receives_ticks = schedule.get_tick().queue in celery_queues
     if not receives_ticks and _is_poll_due():
@@ -93,9 +98,10 @@ def _poll_and_wait(task: Task) -> None:
 
 
 def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:
+    """Wake the sources that have due messages, except those in `draining`, and start the due periodic jobs."""
     with log_failure():
         with connect_for_short_queries():
-            with log_failure():  # The periodic work must still run, so that an alert can report the stalled queues.
+            with log_failure():  # The periodic jobs must still run, so that an alert can report the stalled queues.
                 polling.wake_due_sources(set(SOURCES).difference(draining))
             due_jobs = periodic.find_due(celery_queues, beside_handlers=bool(draining))
         runner.start_runs(due_jobs)
@@ -104,7 +110,7 @@ def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> 
 
 @contextmanager
 def log_failure() -> Iterator[None]:
-    """Log an error instead of raising it. The next poll tries again."""
+    """Log an exception from the `with` block instead of raising it. The next poll tries again."""
     try:
         yield
     except Exception as error:
@@ -112,9 +118,10 @@ def log_failure() -> Iterator[None]:
 
 
 def _wait_for_periodic_jobs(celery_queues: Collection[str]) -> None:
-    """Wait for the periodic work of this process, which may exit after its task, and keep polling meanwhile.
+    """Wait for the periodic jobs that this process is running, and keep polling meanwhile.
 
-    Work that has overrun its time continues in the background.
+    The process may exit once its Celery task returns, which would interrupt the jobs. The wait is limited to
+    `runner.get_patience()` seconds, and a job that takes longer continues in the background.
     """
     seconds = runner.get_patience()
     deadline = time.monotonic() + seconds

@@ -1,4 +1,11 @@
-"""Wake the sources that have due messages: delayed ones, expired leases, and those whose wake-up was lost."""
+"""Find the sources (inbox, outbox, perspectives) that have due messages, and send wake-ups for them.
+
+A wake-up is a Celery task that tells a worker to drain a source. Sending a message normally sends a wake-up too.
+Polling covers the other cases: a delay has passed, a lease has expired, or the broker has lost the wake-up.
+
+A `PendingWakeup` row remembers each wake-up that no worker has received yet, so that polls do not fill the broker with
+copies while the workers are busy.
+"""
 
 from collections.abc import Collection
 from dataclasses import replace
@@ -15,6 +22,10 @@ from queues.workers import heartbeat, wakeups
 
 MAX_RESEND_DELAY = timedelta(minutes=5)
 
+# Returns (queue name, lane, is_overdue) for each lane that has due messages. A lane is a message type, destination or
+# perspective, and is NULL for streams that have no lane yet. `is_overdue` means due for longer than `grace`.
+# The last SELECT adds the perspectives that need a drain even without due events: those that are preparing a catch-up,
+# and retired ones that this process declares again.
 _WAITING_LANES = """
 SELECT 'wh_inbox', * FROM queues_waiting_lanes_wh_inbox('wh_inbox', %(grace)s)
 UNION ALL
@@ -30,6 +41,8 @@ SELECT 'wh_perspective_events:' || key, NULL, false FROM queues_perspectives
  WHERE stage = 'preparing' OR stage = 'retired' AND names ?| %(perspectives)s::text[]
 """
 
+# Writes a row only if a wake-up should be sent now: none is pending, or the pending one has reached `resend_at`.
+# `excluded.resend_at` is the current time, which is the column's default.
 _RECORD_WAKEUP = """
 INSERT INTO queues_pending_wakeups AS w (name) VALUES (%s)
 ON CONFLICT (name) DO UPDATE SET resend_at = excluded.resend_at + least((excluded.resend_at - w.first_sent_at) / 2, %s)
@@ -38,7 +51,7 @@ ON CONFLICT (name) DO UPDATE SET resend_at = excluded.resend_at + least((exclude
 
 
 def find_due_sources() -> set[str]:
-    """Return the sources in which some worker could make progress now. Usually makes one query."""
+    """Return the sources that have due messages which some worker can process. Usually makes one query."""
     perspectives = list(registry.describe_projections())
     grace = timedelta(seconds=conf().unhandled_grace_seconds)
     rows = fetch_all(_WAITING_LANES, {"grace": grace, "perspectives": perspectives})
@@ -48,9 +61,9 @@ def find_due_sources() -> set[str]:
         queue = Queue.named(name)
         if queue.perspective:
             is_due = queue.perspective in perspectives or bool(get_handled_types(queue.perspective))
-        elif queue.source == OUTBOX:
+        elif queue.source == OUTBOX:  # Other services claim the messages of remote destinations over HTTP.
             is_due = lane is None or not lane.startswith(REMOTE_PREFIX)
-        else:  # An overdue type without a handler is dead-lettered.
+        else:  # An overdue message type needs a drain even without a handler, to dead-letter its messages.
             is_due = lane is None or is_overdue or registry.get(lane) is not None or lane in get_handled_types()
         if is_due:
             sources.add(queue.source)
@@ -58,25 +71,27 @@ def find_due_sources() -> set[str]:
 
 
 def wake_due_sources(sources: Collection[str]) -> None:
-    """Wake those of the sources that have due messages."""
+    """Request a drain for each of `sources` that has due messages."""
     if sources:
         for source in sorted(find_due_sources().intersection(sources)):
-            if _has_free_worker(source):  # It would have received the previous request, so that one was lost.
+            if _has_free_worker(source):  # A free worker would have received a pending wake-up, so assume it was lost.
                 acknowledge(source)
             wake(source)
 
 
 def wake(source: str) -> None:
-    """Request a drain, unless the previous request is still waiting for a worker.
+    """Send a wake-up that requests a drain of `source`, unless the previous wake-up is still waiting for a worker.
 
-    That request may have been lost, so it is repeated at growing intervals: half of the wait so far.
+    The previous wake-up may have been lost, so it is repeated at growing intervals. Each interval is half of the total
+    wait so far, up to MAX_RESEND_DELAY.
     """
     if execute(_RECORD_WAKEUP, [_get_wakeup_name(source), MAX_RESEND_DELAY]):
+        # The second argument is the drain task's `is_from_poll`, which makes the task call `acknowledge`.
         wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], args=(source, True)))
 
 
 def acknowledge(source: str) -> None:
-    """Let `wake` send its next request at once."""
+    """Forget the pending wake-up of `source`, so that the next call of `wake` sends a new one at once."""
     PendingWakeup.objects.filter(name=_get_wakeup_name(source)).delete()
 
 
@@ -86,5 +101,6 @@ def _has_free_worker(source: str) -> bool:
 
 
 def _get_wakeup_name(source: str) -> str:
+    """Return the primary key of the source's `PendingWakeup` row."""
     # Services that share the database can have their own brokers and queues.
     return f"{conf().service} {wakeups.DRAIN_WAKEUPS[source].queue} {source}"

@@ -1,7 +1,13 @@
-"""Run periodic work on threads, in one process at a time.
+"""Run periodic jobs on background threads, so that each job runs in only one process at a time.
 
-Work runs under a lease, which is stored in its `DueWork` row and is not a session lock, so that it works behind
-PgBouncer. A thread renews the lease during the run. If the process crashes, the lease expires and another takes over.
+A process takes a lease on a job before running it, and a second thread renews the lease during the run. If the process
+crashes, the lease expires and another process takes over. The lease is stored in the job's `DueWork` row, because a
+session lock would not work behind PgBouncer.
+
+A worker process reserves one or two database connections for periodic jobs, and one for short queries such as lease
+renewals (see `queues.workers.connections`). When slow jobs occupy the former, urgent jobs borrow the latter.
+
+Start reading at `start_runs`, which starts the threads. `_run` runs one job.
 """
 
 import os
@@ -38,23 +44,23 @@ log = get_logger(__name__)
 
 LEASE = timedelta(seconds=15)
 UNRENEWED_LEASE = timedelta(minutes=3)
-"""The lease of all work in a process while urgent work occupies the connection on which leases are renewed."""
+"""The longer lease that a process's jobs get while an urgent job occupies the connection that renews leases."""
 MAX_ERROR_LENGTH = 1_000
 
 
 class Outcome(Enum):
-    """How an attempt to run a piece of periodic work has ended."""
+    """How an attempt to run a periodic job has ended."""
 
     SUCCEEDED = auto()
     """The function returned, or did not have to be called because of `PeriodicJob.only_if_needed`."""
     FAILED = auto()
-    """The function raised an exception, or the work's row could not be updated."""
+    """The function raised an exception, or the job's row could not be updated."""
     NOTHING_DONE = auto()
     """The function raised `NothingDone`."""
     ALREADY_STARTED = auto()
-    """Another thread or process started the work first."""
+    """Another thread or process started the job first."""
     NO_CONNECTION = auto()
-    """This process had no free database connection, so the work stays due."""
+    """This process had no free database connection, so the job stays due."""
 
 
 @dataclass(frozen=True)
@@ -66,7 +72,7 @@ class RunResult:
 
 
 Runs = dict[str, Future[RunResult]]
-"""The future result of each run, by the name of the work."""
+"""The future result of each run, by the name of the job."""
 
 
 def start_due_work(
@@ -76,7 +82,7 @@ def start_due_work(
     everything: bool = False,
     patience: float = 1,
 ) -> Runs:
-    """Find the work that is due, and start it. See `find_due` and `start_runs` for the arguments."""
+    """Start the periodic jobs that are due. See `periodic.find_due` and `start_runs` for the arguments."""
     states = find_due(celery_queues, beside_handlers=beside_handlers, everything=everything)
     return start_runs(states, ignore_connection_limit=everything, patience=patience)
 
@@ -84,13 +90,16 @@ def start_due_work(
 def start_runs(
     states: Sequence[PeriodicJobState], *, ignore_connection_limit: bool = False, patience: float = 1
 ) -> Runs:
-    """Run work in order, on another thread. Inside a transaction, it runs on this thread.
+    """Run periodic jobs one after another on a background thread, and return a future for each job, by name.
 
-    Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread. If
-    the process has no connection for that thread, the rest stays due, for the next poll or for another process.
+    Inside a transaction, as in a test, the jobs run on the calling thread instead.
 
     Args:
-        ignore_connection_limit: Leave no work for later. This is for a command, which has no next poll.
+        states: The jobs to run, in order.
+        ignore_connection_limit: Run every job, even if that exceeds the process's connections for periodic jobs. This
+            is for a management command, which has no next poll. Otherwise a job that gets no connection stays due.
+        patience: How many seconds to wait for each job. A slower job continues in the background, and the remaining
+            jobs move to a new thread.
     """
     runs: Runs = {state.job.name: Future() for state in states}
     waiting = deque(states)
@@ -102,13 +111,16 @@ def start_runs(
     for run in runs.values():
         if needs_new_thread:
             start_thread(partial(run_waiting, waiting, runs))
-        # A thread takes the next work when it has finished. If this run is slow, the rest needs another thread.
+        # The thread takes the next job when this run ends. If this run is slow, the remaining jobs need another thread.
         needs_new_thread = not wait([run], timeout=patience).done
     return runs
 
 
 def wait_for_takeover() -> None:
-    """Wait until the leases that expire within LEASE have ended, expired or been renewed."""
+    """Wait for the leases of crashed processes to expire, so that the caller can run their periodic jobs.
+
+    This takes at most LEASE. A lease stops delaying the caller as soon as it is renewed or its run ends.
+    """
     leased = DueWork.objects.filter(lease_expiry__gt=Now(), lease_expiry__lte=Now() + LEASE)
     expiries = list(leased.values_list("lease_expiry", flat=True))
     while leased.filter(lease_expiry__in=expiries).exists():
@@ -116,14 +128,17 @@ def wait_for_takeover() -> None:
 
 
 def get_patience() -> float:
-    """Return the seconds after which work has overrun its time, so that its caller should stop waiting."""
+    """Return how many seconds to wait for a periodic job: DRAIN_SECONDS, which a job may use, plus a margin."""
     return conf().drain_seconds + 5
 
 
 def start_thread(function: Callable[[], object]) -> Future[None]:
-    """Call a function on a thread that neither uses the handlers' pool nor delays an exit.
+    """Call `function` on a new daemon thread, whose database connection is not from the handlers' pool.
 
     In a worker, the function must connect through `queues.workers.connections`, which enforces MAX_CONNECTIONS.
+
+    Returns:
+        A future that completes when the function ends. An exception is logged, and is not set on the future.
     """
     future: Future[None] = Future()
 
@@ -142,7 +157,7 @@ def start_thread(function: Callable[[], object]) -> Future[None]:
 
 
 _running: dict[str, tuple[Future[RunResult], float]] = {}
-"""The runs of this process, with the `time.monotonic()` of their start."""
+"""The unfinished runs of this process by job name, each with the `time.monotonic()` value at its start."""
 os.register_at_fork(after_in_child=_running.clear)
 
 
@@ -152,7 +167,11 @@ def get_unfinished(max_age_seconds: float) -> list[Future[RunResult]]:
 
 
 def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -> None:
-    """Run the waiting work. If slow work occupies the connections for that, run only the urgent work."""
+    """Run the waiting jobs on a connection for periodic jobs.
+
+    If no such connection is free, run only the urgent jobs, on the connection for short queries. The other jobs get the
+    outcome NO_CONNECTION.
+    """
     with suppress(NoFreeConnection), connect_for_periodic_work():
         _run_each(waiting, runs)
 
@@ -167,12 +186,16 @@ def _run_within_connection_limit(waiting: deque[PeriodicJobState], runs: Runs) -
             with suppress(NoFreeConnection), connect_for_short_queries():
                 _run_without_renewals(urgent, runs)
     finally:
-        for state in urgent:  # Only work that has not started remains.
+        for state in urgent:  # Only the jobs that have not started are still in the deque.
             runs[state.job.name].set_result(RunResult(Outcome.NO_CONNECTION))
 
 
 def _run_without_renewals(waiting: deque[PeriodicJobState], runs: Runs) -> None:
-    """Run work on the connection that renews leases. Long leases keep other processes from taking over meanwhile."""
+    """Run urgent jobs on the connection for short queries, which normally renews the leases.
+
+    Renewals may be blocked meanwhile. So all of this process's jobs get the longer UNRENEWED_LEASE, which keeps other
+    processes from taking them over.
+    """
     running_jobs = DueWork.objects.filter(name__in=list(_running), lease_expiry__gt=Now())
     running_jobs.update(lease_expiry=Now() + UNRENEWED_LEASE)
     _run_each(waiting, runs, lease=UNRENEWED_LEASE)
@@ -180,13 +203,14 @@ def _run_without_renewals(waiting: deque[PeriodicJobState], runs: Runs) -> None:
 
 
 def _take_each(waiting: deque[PeriodicJobState]) -> Iterator[PeriodicJobState]:
-    """Remove and yield the waiting work. Other threads may be taking from the same deque."""
+    """Remove and yield the waiting jobs one at a time. Other threads may be taking jobs from the same deque."""
     with suppress(IndexError):
         while True:
             yield waiting.popleft()
 
 
 def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta | None = None) -> None:
+    """Run the waiting jobs in order, and set the result of each job's future in `runs`."""
     for state in _take_each(waiting):
         name = state.job.name
         result = RunResult(Outcome.ALREADY_STARTED)
@@ -205,12 +229,13 @@ def _run_each(waiting: deque[PeriodicJobState], runs: Runs, *, lease: timedelta 
 
 
 def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
-    """Take the lease, run the work and record the result."""
+    """Take the lease on a periodic job, call its function, and record the result in its `DueWork` row."""
     job = state.job
     started_at = state.now
     rows = DueWork.objects.filter(name=job.name)
-    # Compare-and-swap: an update of `unchanged` matches no row if another process has started the work since the poll.
+    # Compare-and-swap: an update of `unchanged` matches no row if another process has started the job since the poll.
     unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
+    # A job with a beat entry stores no due time. `PeriodicJobState.due_at` computes it from the entry's schedule.
     next_at = None if job.entry else started_at + timedelta(seconds=job.seconds)
     end_fields = {"lease_expiry": None, "interruptions": 0}
     success_fields = {"error": "", "succeeded_at": Now()}
@@ -218,7 +243,8 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
         if unchanged.update(started_at=started_at, due_at=next_at, **end_fields, **success_fields):
             return RunResult(Outcome.SUCCEEDED)
         return RunResult(Outcome.ALREADY_STARTED)
-    # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
+    # Setting `due_at` to now keeps the job due if this process crashes, but puts it behind the other due jobs. A job
+    # that always crashes therefore cannot starve them.
     has_lease = unchanged.update(
         started_at=started_at, due_at=started_at, lease_expiry=Now() + lease, interruptions=state.interruptions
     )
@@ -252,7 +278,7 @@ def _run(state: PeriodicJobState, lease: timedelta) -> RunResult:
 
 
 def _renew_lease(leased: QuerySet[DueWork], has_ended: threading.Event) -> None:
-    """Keep renewing the lease of a run until it ends or counts as hanging."""
+    """Renew the lease of a run until `has_ended` is set. Stop after MAX_RUN_SECONDS, when the run counts as hanging."""
     deadline = time.monotonic() + MAX_RUN_SECONDS
     while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
         with suppress(Error), connect_for_short_queries():

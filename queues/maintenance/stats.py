@@ -1,4 +1,8 @@
-"""Exact statistics for the inbox, the outbox and the perspective queues."""
+"""Exact message counts for each source: the inbox, the outbox and the perspectives.
+
+The numbers come from two places. `Counters` are lifetime totals of the messages that have entered and left a source.
+`StateCounts` count the rows that are in its table now. `adds_up` checks that the two agree.
+"""
 
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, fields
@@ -49,7 +53,13 @@ class StateCounts:
 
 @dataclass(frozen=True, kw_only=True)
 class SourceStats:
-    """Statistics for one source. `oldest_seconds` is how long the oldest waiting message has been due, if any."""
+    """Statistics for one source: the inbox, the outbox or the perspectives.
+
+    Attributes:
+        oldest_seconds: How long the oldest waiting or retrying message has been due, or None if none is due.
+        circuits_open: The number of outbox destinations whose circuit breaker is not closed.
+        pauses: The number of message types, destinations or perspectives that are paused.
+    """
 
     source: str
     counters: Counters
@@ -60,7 +70,7 @@ class SourceStats:
 
     @property
     def adds_up(self) -> bool:
-        """True if the depth derived from the counters equals the number of rows."""
+        """True if the lifetime counters imply the same number of queued messages as the table has rows."""
         return bool(self.counters.depth == sum(astuple(self.states)))
 
 

@@ -1,4 +1,7 @@
-"""Find the queued messages whose route or handler is gone."""
+"""Find stranded messages: inbox messages whose type has no handler, and outbox messages that have no route.
+
+A *route* is the configuration that says how to publish to a destination. A *build* is a deployed version of the code.
+"""
 
 from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX
@@ -11,7 +14,9 @@ from queues.workers import renames
 MAX_LANES = 1_000
 SCAN_LIMIT = 5_000
 
-# The function knows a stream's lane only once a drainer has seen the stream, and only that of its first message.
+# Lists the lanes of a table, that is, its message types or destinations. For a stream, `queues_list_lanes_*` returns
+# only the lane of the first message, and only once a drainer has seen the stream. So the second SELECT also reads up to
+# SCAN_LIMIT messages of streams directly.
 _LANES_SQL = """
 SELECT lane FROM queues_list_lanes_{source}(%(source)s, '', %(max_lanes)s) AS lane
 UNION
@@ -22,6 +27,7 @@ ORDER BY lane LIMIT %(max_lanes)s
 
 
 def _list_lanes(source: str, column: str) -> list[str]:
+    """Return up to MAX_LANES distinct values of `column` among the queued messages of the table `source`."""
     params: dict[str, str | int] = {"source": source, "max_lanes": MAX_LANES, "scan_limit": SCAN_LIMIT}
     return [lane for (lane,) in fetch_all(_LANES_SQL.format(source=source, column=column), params) if lane]
 
@@ -32,13 +38,16 @@ def find_missing_routes() -> list[str]:
 
 
 def find_missing_handlers() -> list[str]:
-    """Return the types of queued inbox messages that neither this build nor a worker of another service handles."""
+    """Return the types of queued inbox messages that have no handler in this code or in another service's workers."""
     renames.load()
     handlers = KnownHandlers(ServiceInstance.objects.live().exclude(service_name=conf().service), include_own=True)
     return [message_type for message_type in _list_lanes(INBOX, "message_type") if message_type not in handlers.types]
 
 
 def delete_unused_circuits() -> None:
-    """Forget the destinations that have neither a route nor messages. No publish would ever close their circuits."""
+    """Delete the circuit breakers of destinations that have neither a route nor queued messages.
+
+    Only a successful publish closes a circuit, so an open circuit of such a destination would stay open forever.
+    """
     names = Destination.objects.exclude(name__in=find_missing_routes()).values_list("name", flat=True)[:MAX_LANES]
     Destination.objects.filter(name__in=[name for name in names if not has_route(name)]).delete()

@@ -1,10 +1,11 @@
-"""Record the ticks that reach workers, to notice when Celery beat has stopped.
+"""Notice when Celery beat has stopped, by recording when its periodic task, the *tick*, reaches a worker.
 
-A late tick proves nothing, because it may be waiting for a busy worker. So a worker then stands in for beat: it sends a
-tick of its own to the same queue. If that tick arrives and none from beat follows, beat has stopped.
+A late tick does not prove that beat has stopped, because the tick may be waiting in the broker for a busy worker. So a
+worker then *stands in* for beat: it sends a tick of its own to the same Celery queue. If the worker's tick arrives and
+no tick from beat follows, beat has stopped.
 
-The state is stored in the `DueWork` row named TICK, which is not periodic work. Only this module knows what the
-columns of that row mean, and `_get_beat_state` decodes them.
+The state is stored in the `DueWork` row named TICK, although that row is not a periodic job. Only this module knows
+what the columns of that row mean, and `_get_beat_state` decodes them.
 """
 
 from dataclasses import dataclass
@@ -21,7 +22,10 @@ TICK_PRECISION = timedelta(seconds=15)
 BEAT_PATIENCE = timedelta(minutes=2)
 """After this time without a tick, workers stand in for beat."""
 STAND_IN_GRACE = timedelta(minutes=1)
-"""Beat counts as stopped once workers have stood in for this long. After an outage, beat may reconnect after them."""
+"""Beat counts as stopped once workers have stood in for this long.
+
+The delay avoids a false alarm after an outage, when beat may reconnect later than the workers.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,7 +67,11 @@ def record_tick() -> None:
 
 
 def record_stand_in() -> None:
-    """Record that a worker's own tick has arrived. It waited in the same queue, so no tick from beat was before it."""
+    """Record the arrival of a tick that a worker sent because the ticks from beat were late.
+
+    Both kinds of tick use the same Celery queue. So if beat's ticks are still late now, they were not merely waiting in
+    that queue.
+    """
     beat = _get_beat_state()
     if beat is not None and beat.is_late and beat.standing_in_since is None:
         # Compare-and-swap: another process may have recorded a tick or a stand-in since the row was read.
@@ -71,13 +79,13 @@ def record_stand_in() -> None:
 
 
 def is_tick_late() -> bool:
-    """Return True if beat has sent ticks, but none has arrived lately. They may only be waiting for a busy worker."""
+    """Return True if beat's ticks have stopped arriving. Beat may be down, or the workers may only be busy."""
     beat = _get_beat_state()
     return beat is not None and beat.is_late
 
 
 def is_beat_stopped() -> bool:
-    """Return True if workers have stood in for beat, and no tick has arrived since."""
+    """Return True if workers have sent their own ticks for STAND_IN_GRACE, and no tick from beat has arrived since."""
     beat = _get_beat_state()
     return beat is not None and beat.is_stopped
 
