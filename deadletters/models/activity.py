@@ -85,6 +85,7 @@ class OperatorActionManager(models.Manager["OperatorAction"]):
             "erased_at": F("text__erased_at"),
         }
         for name in ("before", "after"):
+            # `||` merges two jsonb objects. The result is NULL if the entry has no erasable part.
             merged = Func(f"fixed_{name}", f"text__{name}", template="(%(expressions)s)", arg_joiner=" || ")
             columns[name] = Coalesce(merged, f"fixed_{name}")
         return super().get_queryset().annotate(**columns)

@@ -16,7 +16,10 @@ class DecisionKind(models.TextChoices):
     CLOSED = "closed", _("Closed")
 
 
-_AUTOMATIC, _ATTENTION, _SUSPENDED, _CLOSED = DecisionKind
+_AUTOMATIC = DecisionKind.AUTOMATIC
+_ATTENTION = DecisionKind.NEEDS_ATTENTION
+_SUSPENDED = DecisionKind.SUSPENDED
+_CLOSED = DecisionKind.CLOSED
 
 
 class Decision(StrEnum):
@@ -35,7 +38,8 @@ class Decision(StrEnum):
     def __new__(cls, value: str, kind: DecisionKind = _CLOSED, general_sentence: Any = "") -> Self:
         member = str.__new__(cls, value)
         member._value_ = value
-        member.kind, member.general_sentence = kind, general_sentence
+        member.kind = kind
+        member.general_sentence = general_sentence
         return member
 
     # Open, and recovered without an operator.

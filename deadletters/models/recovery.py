@@ -174,8 +174,8 @@ class RunState(models.TextChoices):
 
 
 def _is_object(column: str) -> Q:
-    kind = models.Func(models.F(column), function="jsonb_typeof", output_field=models.TextField())
-    return Q(Exact(kind, models.Value("object")))
+    json_type = models.Func(models.F(column), function="jsonb_typeof", output_field=models.TextField())
+    return Q(Exact(json_type, models.Value("object")))
 
 
 class RecoveryRun(models.Model):
@@ -343,7 +343,9 @@ class RecoveryRun(models.Model):
     @property
     def has_opened(self) -> bool:
         """True if a success has opened the run's gate. A policy's run starts with the `opened_at` of the last one."""
-        return self.opened_at is not None and self.opened_at >= (self.started_at or self.opened_at)
+        if self.opened_at is None:
+            return False
+        return self.started_at is None or self.opened_at >= self.started_at
 
     @property
     def is_by_policy(self) -> bool:

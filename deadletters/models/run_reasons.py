@@ -92,10 +92,11 @@ def format_reason(choices: type[models.TextChoices], code: str, params: object) 
     """Return the translated label with its parameters. An unknown code is returned unchanged."""
     if code not in choices.values:
         return code
-    values: defaultdict[str, object] = defaultdict(lambda: "?")
+    formatted_params: defaultdict[str, object] = defaultdict(lambda: "?")
     if isinstance(params, dict):
-        values.update({name: f"{value:,}" if isinstance(value, int) else value for name, value in params.items()})
-    return str(choices(code).label) % values
+        for name, value in params.items():
+            formatted_params[name] = f"{value:,}" if isinstance(value, int) else value
+    return str(choices(code).label) % formatted_params
 
 
 def format_item_reason(code: str, params: object) -> str:

@@ -112,8 +112,11 @@ def estimate_growth(expression: str) -> int:
 
     Lists multiply it, as in `[@, @] | [@, @]`, and each to_string() can double it by escaping.
     """
-    lists = re.split(r"[\]})]", re.sub(r"\[[\d*-]*\]", "", expression))
-    return math.prod(part.count(",") + 1 for part in lists) << expression.count("to_string")
+    without_indexes = re.sub(r"\[[\d*-]*\]", "", expression)  # Removes `[0]`, `[-1]`, `[*]` and `[]`.
+    lists = re.split(r"[\]})]", without_indexes)  # A closing bracket ends a list, an object or a list of arguments.
+    list_factor = math.prod(part.count(",") + 1 for part in lists)
+    escaping_factor: int = 2 ** expression.count("to_string")
+    return list_factor * escaping_factor
 
 
 def validate_expression(expression: str) -> None:
@@ -173,8 +176,8 @@ class SubjectRule(models.Model):
         return [self.source] if self.source else None
 
     def matches(self, source: str, message_type: str) -> bool:
-        is_source = self.source in ("", source) or fnmatchcase(SHORT_NAMES.get(source, source), self.source)
-        return is_source and fnmatchcase(message_type, self.message_type or "*")
+        matches_source = self.source in ("", source) or fnmatchcase(SHORT_NAMES.get(source, source), self.source)
+        return matches_source and fnmatchcase(message_type, self.message_type or "*")
 
 
 class SubjectSettings(models.Model):
