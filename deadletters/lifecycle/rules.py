@@ -12,8 +12,11 @@ from deadletters.common.failures.warnings import WarningCode
 from deadletters.models import UNRESOLVED, Decision, HoldReason, ItemState, RecoveryStatus
 from queues.core.outcomes import Cause
 
-OPEN, RECOVERING, HELD = RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD
-RECOVERED, GIVEN_UP = RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED
+OPEN = RecoveryStatus.PENDING
+RECOVERING = RecoveryStatus.RECOVERING
+HELD = RecoveryStatus.HELD
+RECOVERED = RecoveryStatus.RECOVERED
+GIVEN_UP = RecoveryStatus.PERMANENTLY_FAILED
 REDELIVERED = RecoveryStatus.REDELIVERED
 
 OUTCOME_TIMEOUT = timedelta(hours=1)
@@ -112,8 +115,11 @@ TRANSITIONS = (
 
 def get_statuses(*events: Event, to: RecoveryStatus | None = None) -> tuple[RecoveryStatus, ...]:
     """Return the statuses in which any of the events can happen, and leads to the status `to` if that is given."""
-    rows = [row for row in TRANSITIONS if row.event in events and to in (None, row.to_status)]
-    return tuple(sorted({status for row in rows for status in row.from_statuses}))
+    statuses: set[RecoveryStatus] = set()
+    for transition in TRANSITIONS:
+        if transition.event in events and (to is None or transition.to_status == to):
+            statuses.update(transition.from_statuses)
+    return tuple(sorted(statuses))
 
 
 class ItemTransition(NamedTuple):

@@ -107,7 +107,8 @@ class Cancellation:
 
 def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: HoldReason | None = None) -> list[UUID]:
     """Apply an event to locked letters, and return the ids of the letters whose status allowed it."""
-    arguments = [uuid_array(list(dead_letter_ids)), str(event), hold_reason and str(hold_reason)]
+    reason = None if hold_reason is None else str(hold_reason)
+    arguments = [uuid_array(list(dead_letter_ids)), str(event), reason]
     return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
 
 
@@ -178,7 +179,8 @@ def lock_calls() -> bool:
 def is_call_in_run(dead_letter_id: UUID) -> bool:
     """Return True if a run has sent a call that is identical to a letter's, or may be sending it at this moment."""
     sql = "SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l WHERE l.dead_letter_id = %s"
-    if not (call_id := fetch_value(sql, [dead_letter_id])):
+    call_id = fetch_value(sql, [dead_letter_id])
+    if not call_id:
         return False
     items = RecoveryItem.objects.filter(call_id=call_id).exclude(dead_letter_id=dead_letter_id)
     # If another transaction holds the lock, it may be sending one of the waiting items and not have committed yet.

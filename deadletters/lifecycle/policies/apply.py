@@ -88,16 +88,16 @@ def process_updates(*, seconds: float) -> bool:
     jobs = PolicyUpdateJob.objects.select_for_update(skip_locked=True).order_by(
         F("group_id").asc(nulls_last=True), "id"
     )
-    deferred: set[int] = set()
+    deferred_job_ids: set[int] = set()
     while True:
         with transaction.atomic():
-            job = jobs.exclude(pk__in=deferred).first()
+            job = jobs.exclude(pk__in=deferred_job_ids).first()
             if job is None:
                 return False
-            has_more = job.group_id is not None and _cancel_held_recoveries(job.group_id).has_more
-            # A batch can end the job, so all recoveries are cancelled first.
-            if not has_more and not _process_batch(job):
-                deferred.add(job.pk)
+            has_more_to_cancel = job.group_id is not None and _cancel_held_recoveries(job.group_id).has_more
+            # The last batch deletes the job, so process no batch until all recoveries have been cancelled.
+            if not has_more_to_cancel and not _process_batch(job):
+                deferred_job_ids.add(job.pk)
         if time.monotonic() >= deadline:
             return True
 
@@ -109,8 +109,11 @@ def _cancel_held_recoveries(group_id: UUID) -> Cancellation:
 
 def _process_batch(job: PolicyUpdateJob) -> bool:
     """Process a job's next batch. Return False if some of its letters were locked."""
-    if job.group_id and (stale := queries.find_stale_group_holds(job.group_id, BATCH_ROWS)):
-        return _apply_to_unlocked(stale) == len(stale)
+    if job.group_id:
+        # If the group has been released, first release the letters that still carry its hold.
+        still_held_ids = queries.find_stale_group_holds(job.group_id, BATCH_ROWS)
+        if still_held_ids:
+            return _apply_to_unlocked(still_held_ids) == len(still_held_ids)
 
     after = (job.cursor_at, job.cursor_id) if job.cursor_at and job.cursor_id else None
     if job.group_id:

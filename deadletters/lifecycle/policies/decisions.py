@@ -171,6 +171,7 @@ def serialize_policies(policies: Iterable[RecoveryPolicy]) -> str:
 
 def apply_policies(ids: Sequence[UUID], *, reschedule: bool = True) -> None:
     """Save the decisions for letters, and lock the letters until the transaction ends. See `decide`."""
-    if locked := list(DeadLetter.objects.filter(pk__in=ids).locked().values_list("pk", flat=True)):
+    locked_ids = list(DeadLetter.objects.filter(pk__in=ids).locked().values_list("pk", flat=True))
+    if locked_ids:
         sql = "SELECT deadletters_apply_policies(%s::uuid[], %s, %s)"
-        fetch_all(sql, [uuid_array(locked), database_now(), reschedule])
+        fetch_all(sql, [uuid_array(locked_ids), database_now(), reschedule])

@@ -25,12 +25,12 @@ _POLICIES: Sequence[Mapping[str, Any]] = (
 
 DEFAULT_POLICIES: Sequence[Mapping[str, Any]] = [
     {
-        **values,
+        **policy,
         "cause": Cause.ATTEMPTS_EXHAUSTED,
         "retries_after_deploy": True,
         "is_default": True,
         "position": position,
     }
-    for position, values in enumerate(_POLICIES)
+    for position, policy in enumerate(_POLICIES)
 ]
 """The field values of each `RecoveryPolicy`."""

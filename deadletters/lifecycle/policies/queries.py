@@ -108,14 +108,15 @@ def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int
     rows = fetch_all(
         sql, {**params, "cursor_time": cursor_time, "cursor_id": cursor_id, "scan_limit": limit * SCAN_FACTOR}
     )
-    ids, last = [], None
+    ids: list[UUID] = []
+    cursor: ScanCursor | None = None
     for dead_lettered_at, letter_id, is_match in rows:
-        last = (dead_lettered_at, letter_id)
+        cursor = (dead_lettered_at, letter_id)
         if is_match:
             ids.append(letter_id)
         if len(ids) == limit:
             break
-    return LetterBatch(ids=ids, cursor=last)
+    return LetterBatch(ids=ids, cursor=cursor)
 
 
 def select_held_recoveries(group_id: UUID) -> DeadLetterQuerySet:

@@ -69,16 +69,19 @@ class PolicyChange:
         """Return all policies before and after the change. `policies` may be from either side of it."""
         changed_ids = {policy.pk for policy in (self.before, self.after) if policy}
         unchanged = [policy for policy in policies if policy.pk not in changed_ids]
-        return [*unchanged, *filter(None, [self.before])], [*unchanged, *filter(None, [self.after])]
+        policies_before = [*unchanged, self.before] if self.before else [*unchanged]
+        policies_after = [*unchanged, self.after] if self.after else [*unchanged]
+        return policies_before, policies_after
 
     def get_scopes(self) -> Sequence[PolicyScope]:
         """Return the policy's scopes before and after the change, which may overlap. A rename affects none."""
-        before, after = (
-            policy and model_to_dict(policy, exclude=["name", "position"]) for policy in (self.before, self.after)
-        )
-        if before == after:
+        ignored_fields = ["name", "position"]
+        fields_before = model_to_dict(self.before, exclude=ignored_fields) if self.before else None
+        fields_after = model_to_dict(self.after, exclude=ignored_fields) if self.after else None
+        if fields_before == fields_after:
             return []
-        return list(dict.fromkeys(PolicyScope.of(policy) for policy in (self.before, self.after) if policy))
+        scopes = [PolicyScope.of(policy) for policy in (self.before, self.after) if policy]
+        return list(dict.fromkeys(scopes))
 
 
 @dataclass(kw_only=True)
@@ -105,17 +108,22 @@ class Simulation:
     def add(self, decisions: Decisions, policy: RecoveryPolicy | None) -> None:
         """Count a batch of letters. `policy` is the changed policy, or None if the change deletes it."""
         for letter_id, (old, new) in decisions.items():
-            is_own = bool(policy and new.policy_id and new.policy_id == policy.pk)
-            if is_own:
-                self.decisions[get_outlook(new)] += 1
-                if get_outlook(new) in SENDING and len(self.samples) < SAMPLE_SIZE:
-                    self.samples.append(letter_id)
-            before, after = _get_effect(old), _get_effect(new)
-            if before is not after:
-                self.letter_ids.setdefault(after, []).append(letter_id)
-            if before is Effect.MANUAL and get_outlook(new) in SENDING:
+            uses_changed_policy = bool(policy and new.policy_id and new.policy_id == policy.pk)
+            outlook = get_outlook(new)
+            will_be_sent = outlook in SENDING
+            if uses_changed_policy:
+                self.decisions[outlook] += 1
+            if uses_changed_policy and will_be_sent and len(self.samples) < SAMPLE_SIZE:
+                self.samples.append(letter_id)
+
+            old_effect = _get_effect(old)
+            new_effect = _get_effect(new)
+            if old_effect is not new_effect:
+                self.letter_ids.setdefault(new_effect, []).append(letter_id)
+            if old_effect is Effect.MANUAL and will_be_sent:
                 self.automated += 1
-                self.automated_by_others += not is_own
+                if not uses_changed_policy:
+                    self.automated_by_others += 1
 
     def as_json(self) -> Mapping[str, object]:
         counts = {effect.name.lower(): count for effect, count in self.counts.items()}
@@ -167,8 +175,14 @@ def _choose_letters(ids: Sequence[UUID], scope: PolicyScope, seen: set[UUID]) ->
 
 def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
     """Leave out letters whose type or linked task is masked. A count must not show whether it matches a pattern."""
-    types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
-    return [pk for pk, name, links in types if all(mask_text(each) == each for each in [name, *dict(links or [])])]
+    rows = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
+    unmasked_ids: list[UUID] = []
+    for letter_id, message_type, linked_tasks in rows:
+        queues_by_linked_task = dict(linked_tasks or [])
+        names = [message_type, *queues_by_linked_task]
+        if all(mask_text(name) == name for name in names):
+            unmasked_ids.append(letter_id)
+    return unmasked_ids
 
 
 def apply_change(change: PolicyChange) -> Cancellation:
@@ -184,4 +198,6 @@ def _get_effect(row: LetterDecision) -> Effect:
 
 def get_outlook(row: LetterDecision) -> Decision:
     """Return a decision, but count a wait for another delivery as scheduled if a retry follows it."""
-    return Decision.SCHEDULED if row.decision is Decision.IN_FLIGHT and row.next_recovery_at else row.decision
+    if row.decision is Decision.IN_FLIGHT and row.next_recovery_at:
+        return Decision.SCHEDULED
+    return row.decision
