@@ -11,7 +11,10 @@ from deadletters.models.groups import FailureGroup
 from deadletters.models.letters import DeadLetter
 
 NAME_PREFIX = 200
-"""The number of leading characters of `actor` and `action` that are indexed. Index entries have a size limit."""
+"""The number of leading characters of `OperatorAction.actor` and `action` that are indexed.
+
+The whole text cannot be indexed, because PostgreSQL limits the size of an index entry.
+"""
 
 ERASED = "[erased]"
 """Replaces the ID of an erased subject in the audit log."""
@@ -58,10 +61,11 @@ class Note(models.Model):
 
 
 class AuditText(models.Model):
-    """The part of an audit entry that can name a subject: its comment, and the text in its values.
+    """The erasable part of an audit entry (`OperatorAction`): the user's comment, and the text in the changed values.
 
-    A trigger allows only one change: replacing parts of the text with `ERASED`. The entries of a bulk action can share
-    a row.
+    Audit entries are immutable, but their text can name a subject, such as a customer, whose data must later be erased.
+    That text is therefore stored in this table, where a trigger allows only one change: replacing parts of the text
+    with `ERASED`. The entries of a bulk action can share a row.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -77,7 +81,10 @@ class AuditText(models.Model):
 
 
 class OperatorActionManager(models.Manager["OperatorAction"]):
-    """Combines the fixed and the erasable part of each entry."""
+    """Annotates each audit entry with `before`, `after`, `reason` and `erased_at`.
+
+    The annotations combine the entry's immutable `fixed_*` fields with its erasable `AuditText`.
+    """
 
     def get_queryset(self) -> models.QuerySet["OperatorAction"]:
         columns: dict[str, Any] = {
@@ -97,12 +104,14 @@ class OperatorAction(models.Model):
     A trigger rejects UPDATE and DELETE. The user and the targets are not foreign keys, so the entry outlives them.
 
     Attributes:
-        before, after, reason: The changed values and the user's comment. The manager adds them.
-        erased_at: When a subject was last erased from them. The manager adds this too.
-        fixed_before, fixed_after, fixed_reason: The part that cannot be erased. For an entry from an older version or
-            another program, that is everything.
+        before, after, reason: The values before and after the change, and the user's comment. These are annotations,
+            which `OperatorActionManager` builds from the `fixed_*` fields and `text`.
+        erased_at: When a subject's ID was last erased from `text`. This is also an annotation.
+        fixed_before, fixed_after, fixed_reason: The parts of `before`, `after` and `reason` that cannot be erased. If
+            an older version or another program wrote the entry, these fields hold the complete values.
+        text: The parts that can be erased, if there are any.
         ip_address: The client's address, unless the action came from a command or a worker.
-        token_id, token_name: The API token that authenticated the request, as `tokens list` shows it.
+        token_id, token_name: The API token that authenticated the request, as the command `tokens list` shows it.
     """
 
     before: Any

@@ -1,4 +1,12 @@
-"""Alert rules, and what they have notified about."""
+"""Alert rules, and the state that keeps a rule from sending the same notification twice.
+
+An `AlertRule` says when and where to notify, and an `Alert` records a notification that a rule has sent. A rule of the
+kind `INCIDENT` also tracks each wave of an error as an `Incident`, whose affected messages are `IncidentMessage` rows.
+The code that checks the rules is in `deadletters.alerts`.
+
+A *lane* is a message type, task, destination or perspective. An *emergency* is an incident that is serious enough to
+call the on-call operator, and a *page* is that call.
+"""
 
 from datetime import datetime, timedelta
 from uuid import uuid4
@@ -31,7 +39,10 @@ class IncidentScope(models.TextChoices):
 
 
 class AlertRule(models.Model):
-    """A condition, and the key in ALERT_CHANNELS to notify. The channel's URL is a secret, so it is not stored here."""
+    """A condition to watch for, and the channel to notify when the condition is met.
+
+    `channel` is a key in the ALERT_CHANNELS setting. The channel's URL is a secret, so it is not stored here.
+    """
 
     id = models.BigAutoField(primary_key=True)
     name = models.CharField(max_length=100)
@@ -94,10 +105,15 @@ class AlertRule(models.Model):
 
 
 class Alert(models.Model):
-    """Records that a rule has notified about `key`, such as a group, so that it does not do so again.
+    """A record that a rule has sent a notification, which keeps the rule from repeating that notification.
 
-    The row is deleted once the condition has been false for a while, which rearms the rule. A rule about incidents
-    has a row while beat is stopped, and one for each open page. It never updates their `last_seen_at`.
+    The row is deleted once the rule's condition has been false for a while. The rule can then notify again. A rule of
+    the kind `INCIDENT` uses these rows differently: it has one row for each open page, and one while Celery beat is
+    stopped.
+
+    Attributes:
+        key: Identifies what the notification was about, such as a group.
+        last_seen_at: When a check last found the condition true. A rule of the kind `INCIDENT` never updates this time.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -113,12 +129,12 @@ class Alert(models.Model):
 
     @property
     def opened_at(self) -> datetime:
-        """When the row was created, if it is a page."""
+        """When the page was opened. Valid only for an alert that records a page, whose `last_seen_at` never changes."""
         return self.last_seen_at
 
 
 class IncidentCategory(models.TextChoices):
-    """The sort of problem, which decides when it becomes an emergency."""
+    """The type of problem behind an incident. Each category has its own conditions for becoming an emergency."""
 
     OUTAGE = "outage"  # A classifier blames a dependency, or a policy recovers the failure.
     TERMINAL = "terminal"  # The application has raised `Terminal`, or a classifier has declared the error permanent.
@@ -134,7 +150,7 @@ class Severity(models.IntegerChoices):
 
 
 class Emergency(models.TextChoices):
-    """Why an incident pages. `alerts.incidents.rules` has the conditions."""
+    """The reason why an incident is an emergency. `alerts.incidents.rules` has the condition for each reason."""
 
     ERRORS = "errors"
     OUTAGE = "outage"
@@ -144,26 +160,29 @@ class Emergency(models.TextChoices):
 
 
 class Incident(models.Model):
-    """One wave of an error in one lane, and what a rule has said about it. See `alerts.incidents`.
+    """One wave of an error in one message type or task, and the notifications that an alert rule has sent about it.
 
-    A finished incident is kept until the next wave replaces it, to tell that the error is not new.
+    A finished incident is kept until the next wave replaces it, as evidence that the error is not new. See
+    `alerts.incidents`.
 
     Attributes:
-        source: The `source_table` of its letters.
-        lane: The message type, task, destination or perspective. Not masked.
-        fingerprint: The fingerprint of its first failure. Empty if the lane is unreachable or not drained.
-        error_title: The name of a queued message's error, which may not have a group.
-        last_failed_at: When its newest message began to fail. See also `has_own_failures`.
-        is_new_error: The rule's source and task had never failed with this error.
+        source: The `source_table` of the incident's letters.
+        lane: The message type, task, destination or perspective that fails. Not masked.
+        fingerprint: The fingerprint of the first failure. Empty if the lane is unreachable, or no worker processes it.
+        error_title: The name of the error, for a message that is still queued and so may not have a group.
+        last_failed_at: When the incident's newest message began to fail. See `has_own_failures` for the meaning of
+            None.
+        is_new_error: The letters that the rule covers had never had this error before.
         regressed_at: When the rule last noticed a regression of the error, in this or an earlier incident.
-        recurrences: The number of announced incidents of the error that came before it without a quiet period.
-        severity, emergency: The verdict of the last check. `emergency` is empty below `Severity.EMERGENCY`.
-        page: The open page of an emergency. A rule for chat records pages too, but does not send them.
-        notified_at: When chat last heard of the error in this lane, in this or an earlier incident.
-        announced_size: The number of its messages at its last notification, or 0 if there has been none.
-        has_successes: One of its messages has succeeded on a retry, or has been recovered.
-        outcomes: The number of its finished letters, by `facts.Outcome`.
-        due_at: When to read its messages again. None once the incident is finished.
+        recurrences: How many earlier incidents of the error were announced since the error's last quiet period.
+        severity, emergency: The result of the rule's last check. `emergency` is empty below `Severity.EMERGENCY`.
+        page: The `Alert` that records the open page, if the incident is an emergency. A rule with a chat channel
+            records pages too, but does not send them.
+        notified_at: When the last chat notification about this error and lane was sent, in this or an earlier incident.
+        announced_size: The number of affected messages at the last notification, or 0 if there has been none.
+        has_successes: One of the incident's messages has succeeded on a retry, or has been recovered.
+        outcomes: The number of finished letters for each `alerts.incidents.facts.Outcome`.
+        due_at: When the rule next reads the state of the incident's messages. None once the incident is finished.
     """
 
     id = models.UUIDField(primary_key=True, default=uuid4)
@@ -198,7 +217,10 @@ class Incident(models.Model):
 
     @property
     def has_own_failures(self) -> bool:
-        """False if the incident only watches older letters, for example after a recovery of them has failed."""
+        """True if a message has begun to fail during this incident.
+
+        Otherwise the incident only tracks older letters, for example because their recovery has failed.
+        """
         return self.last_failed_at is not None
 
     @property
@@ -215,13 +237,15 @@ class Incident(models.Model):
 
 
 class IncidentMessage(models.Model):
-    """A letter or a queued message of an incident. The check that finds the message finished deletes the row.
+    """Links a letter, or a failing message that is still queued, to an incident.
 
-    For a letter, a trigger adds the row, and the next check of the rule sets `incident`.
+    For a letter, a trigger adds the row without an `incident`, and the rule's next check assigns the incident. A check
+    deletes the row once the message's work is finished.
 
     Attributes:
         message_id: Set if the message was still queued when it joined the incident.
-        failed_at: When the letter arrived. None if it is no new failure: a recovery has failed, or it has been held.
+        failed_at: When the letter arrived. None if the row is not about a new failure, but about an existing letter
+            that has been held or whose recovery has failed.
         first_failed_at: When the message began to fail. For an imported or `Terminal` letter, this is its arrival.
     """
 

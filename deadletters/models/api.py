@@ -1,4 +1,4 @@
-"""The state of the REST API."""
+"""The tables of the REST API: stored responses for idempotent requests, and the names of API tokens."""
 
 from datetime import timedelta
 from typing import Self
@@ -15,11 +15,14 @@ class IdempotencyKeyQuerySet(models.QuerySet["IdempotencyKey"]):
 
 
 class IdempotencyKey(models.Model):
-    """The response to a successful request that had an Idempotency-Key header. The cleanup task deletes it.
+    """The stored response to a successful API request that had an Idempotency-Key header.
+
+    A client that repeats the request gets this response again. The cleanup task deletes the row after `KEY_LIFETIME`.
 
     Attributes:
-        digest: The hash of the user's id and the key.
-        request_digest: The hash of the method, path and body.
+        digest: The hash of the user's id and the header's value.
+        request_digest: The hash of the request's method, path and body.
+        status: The HTTP status code of the response.
         content: The response's masked JSON, which never includes a payload.
     """
 

@@ -1,4 +1,9 @@
-"""The import state of connectors."""
+"""The state that connectors keep between imports of failures from other systems.
+
+`ConnectorState` is the progress of each connector. `MessageSuccess` remembers successes, because a message's success
+can be imported before its failure. `TaskDelivery` tracks running Celery tasks, so that a task gets a letter even if its
+worker crashes.
+"""
 
 from datetime import timedelta
 from typing import Self
@@ -9,7 +14,7 @@ from django.db.models.expressions import Combinable
 from django.db.models.functions import Now
 
 SUCCESS_LIFETIME = timedelta(days=14)
-"""The longest that SQS keeps a message in a dead-letter queue."""
+"""How long a `MessageSuccess` is kept. This is the longest time that SQS keeps a message in a dead-letter queue."""
 
 
 class ConnectorState(models.Model):
@@ -25,10 +30,12 @@ class ConnectorState(models.Model):
         imported_count: The number of failures stored, excluding duplicates.
         last_error: The masked error of the last failed import, or the reason why a remote worker was refused.
         has_backlog: The last import left failures in the source.
-        warnings: Maps each current `Batch.warnings` sentence to the Unix time at which it was last reported.
-        rules_digest: Identifies the `destinations` that have been applied to the connector's letters.
-        lease_id: Identifies the running import of a connector that imports exclusively.
-        lease_expires_at: When another import may take over. Each batch extends it.
+        warnings: Maps the text of each current warning from an import (`connectors.base.Batch.warnings`) to the Unix
+            time at which it was last reported.
+        rules_digest: The hash of the connector's routing options, such as `destinations`, that were last applied to its
+            letters. When the options change, the letters' destinations are computed again.
+        lease_id: Identifies the running import, if the connector allows only one import at a time.
+        lease_expires_at: When another import may take over. Each imported batch extends the lease.
     """
 
     name = models.CharField(max_length=50, primary_key=True)
@@ -65,7 +72,10 @@ class MessageSuccessQuerySet(models.QuerySet["MessageSuccess"]):
 
 
 class MessageSuccess(models.Model):
-    """One of `Batch.successes`, kept in case the message's failure is imported later. The cleanup task deletes it."""
+    """A connector's report that a message has succeeded, kept in case a failure of that message is imported later.
+
+    The cleanup task deletes the row after `SUCCESS_LIFETIME`.
+    """
 
     id = models.BigAutoField(primary_key=True)
     source_id = models.UUIDField()
@@ -88,7 +98,10 @@ class TaskDeliveryQuerySet(models.QuerySet["TaskDelivery"]):
         return self.filter(record__isnull=False)
 
     def unlocked(self) -> "TaskDeliveryQuerySet":
-        """Leave out the rows that an import is changing, because waiting could deadlock. It needs a transaction."""
+        """Lock and return the deliveries that no other transaction has locked. Call this in a transaction.
+
+        Locked rows are skipped, because waiting for an import that is changing them could deadlock.
+        """
         return TaskDelivery.objects.filter(key__in=self.select_for_update(skip_locked=True).values("key"))
 
     @transaction.atomic
@@ -97,17 +110,22 @@ class TaskDeliveryQuerySet(models.QuerySet["TaskDelivery"]):
 
 
 class TaskDelivery(models.Model):
-    """One delivery of a task that a worker has reported as running, ended or lost. No interface shows it.
+    """One execution of a Celery task, tracked so that the task gets a letter if its worker crashes.
+
+    A crashed worker cannot report a failure. So a worker reports a running task together with the failure record to
+    import in case of a crash. If the worker then stays silent, `connectors/celery/running.py` imports that record, and
+    the delivery counts as *lost*. These rows are internal, and are not shown to users.
 
     Attributes:
-        key: A hash of the source and the record ID.
-        record: While the task runs, the JSON of the failure record that is imported if its worker dies. Not masked.
-        worker_id, url: The worker that runs it, and the URL at which that worker reached the dashboard.
-        is_restored: The record comes from a backup, so the task may have ended since.
-        missed_checks, checked_at: See `connectors/celery/running.py`. A lost delivery keeps its missed checks for as
-            long as silence is the only evidence of its crash.
-        state: The Celery state in which the delivery has ended, "LOGGED_PROBLEM", or "".
-        source_id, started_at, dead_letter_id: The task's ID, the start and the letter of a delivery that was lost.
+        key: A hash of the source and the ID of the worker's record.
+        record: The failure record as JSON, while the task runs, and otherwise None. Not masked.
+        worker_id, url: The worker that runs the task, and the URL at which that worker reached the dashboard.
+        is_restored: The row comes from a backup, so the task may have ended since.
+        missed_checks, checked_at: The number of consecutive periodic checks that have found the worker silent, and the
+            time of the last check. For a lost delivery, `missed_checks` is reset to 0 once a report confirms the crash.
+        state: The Celery state in which the task has ended, or "" if no ending was reported. "LOGGED_PROBLEM" means
+            that the task returned, but logged a problem.
+        source_id, started_at, dead_letter_id: For a lost delivery, the task's ID, its start time and its letter.
     """
 
     key = models.UUIDField(primary_key=True)

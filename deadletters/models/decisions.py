@@ -1,4 +1,8 @@
-"""The answers of `deadletters_decide`: why a letter waits, and who ends the wait."""
+"""The reasons why a letter has not been recovered yet.
+
+The SQL function `deadletters_decide` (in `decide.sql`) gives each such letter a `Decision`, which says what the letter
+is waiting for, and a `DecisionKind`, which says whether an operator needs to act.
+"""
 
 from enum import StrEnum
 from typing import Any, Self
@@ -8,11 +12,19 @@ from django.utils.translation import gettext_lazy as _
 
 
 class DecisionKind(models.TextChoices):
-    """Who ends a wait."""
+    """A broad category of `Decision`, which says whether an operator needs to act on a letter.
 
-    AUTOMATIC = "automatic", _("Being recovered")  # Also in a recovery that an operator has started.
+    Attributes:
+        AUTOMATIC: The letter will be recovered without further action, even if an operator started the recovery.
+        NEEDS_ATTENTION: The letter waits until an operator acts.
+        SUSPENDED: An operator has deliberately postponed the letter, by holding it or its group, muting its group, or
+            pausing its run.
+        CLOSED: The letter has been given up.
+    """
+
+    AUTOMATIC = "automatic", _("Being recovered")
     NEEDS_ATTENTION = "needs_person", _("Needs attention")
-    SUSPENDED = "set_aside", _("Held, muted or paused")  # By an operator's own hold, mute or pause of a run.
+    SUSPENDED = "set_aside", _("Held, muted or paused")
     CLOSED = "closed", _("Closed")
 
 
@@ -23,13 +35,13 @@ _CLOSED = DecisionKind.CLOSED
 
 
 class Decision(StrEnum):
-    """Why a letter waits.
+    """The reason why a letter has not been recovered yet. Each member is defined as (value, kind, general sentence).
 
-    `kind` is the usual kind. `deadletters_decide` returns the actual one. For example, a letter that would need
-    attention is set aside while its group is muted.
-
-    `general_sentence` is about no particular letter. For letters, use `triage.letters.queries.sentences`, which also
-    names the policy or the build, and quotes the warning or the refusal.
+    Attributes:
+        kind: The usual `DecisionKind` of this decision. `deadletters_decide` can return another kind for a particular
+            letter. For example, a letter that would need attention is `SUSPENDED` while its group is muted.
+        general_sentence: A translated explanation that fits any letter. To explain a particular letter, use
+            `triage.letters.queries.sentences`, which also names the policy or build, and quotes the warning or refusal.
     """
 
     kind: DecisionKind
@@ -56,10 +68,10 @@ class Decision(StrEnum):
     )
     IN_RUN = "in_run", _AUTOMATIC, _("A run will send the task in its turn.")
     AWAITS_GROUP = "awaits_group", _AUTOMATIC, _("Policies apply as soon as a worker has grouped this failure.")
-    # This is not set aside, because alerts ignore such letters, and a forgotten pause would then hide outages.
+    # This is not `SUSPENDED`, because alerts ignore suspended letters, so a forgotten pause would hide outages.
     RECOVERY_PAUSED = "recovery_paused", _AUTOMATIC, _("Nothing is sent until an operator resumes recovery.")
 
-    # Open, and set aside.
+    # Open, and suspended.
     RUN_PAUSED = "run_paused", _SUSPENDED, _("The run is paused until an operator resumes or stops it.")
 
     # Open, and left to an operator.

@@ -1,22 +1,26 @@
-"""Erasures of subjects."""
+"""The record of erasing a subject's data, such as all data about one customer. `deadletters.erasure` does the work."""
 
 from django.db import models
 from django.db.models.functions import Now
 
 
 class Erasure(models.Model):
-    """One pass of erasing a subject: its progress, and afterwards the record that keeps it out of restored archives.
+    """The progress of erasing one subject, such as a customer, and afterwards the record that it was erased.
 
-    The subject's ID is not stored, so the caller passes it again with each step.
+    An erasure works in steps, each of which processes rows in batches. The row is kept when the erasure has finished,
+    so that restoring an archive does not bring the subject back. Only a hash of the subject's ID is stored, so the
+    caller must pass the ID again to continue the erasure.
 
     Attributes:
         digest: The keyed hash of the subject. See `deadletters.contents.subjects.erased`.
-        key_id: Identifies the key of that hash, without revealing it.
-        can_reveal: The user could reveal masked values, and so may learn where the ID still occurs.
-        step, position: The name of the current step, and the last key that it has processed.
-        batch_size: The rows in the step's next batch, if a larger batch has timed out.
-        erased: The numbers of erased letters and copies, by step.
-        mentions: `{table: {"count", "letters"}}` for the rows that still mention the ID.
+        key_id: Identifies the secret key of `digest`, without revealing that key.
+        can_reveal: The user who started the erasure may reveal masked values, and so may be told where the ID still
+            occurs.
+        advanced_at: When the erasure last made progress.
+        step, position: The name of the current step, and the key of the last row that the step has processed.
+        batch_size: The reduced number of rows for the next batch, if a larger batch has timed out.
+        erased: Maps each step's name to the number of letters, or copies of their data, that the step has erased.
+        mentions: The rows that still mention the ID, as `{table: {"count": ..., "letters": ...}}`.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,8 +1,14 @@
-"""Failure groups and their counters.
+"""Failure groups, which collect the letters with the same error, and the counters behind lists and charts.
 
-Triggers append deltas instead of updating shared counter rows, so concurrent failures never wait for each other.
-`triage.groups.rollup` adds the deltas to the counters. An exact count is a counter plus its pending deltas. In
-these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
+A letter has no foreign key to its group. It stores a *fingerprint*, which is a hash of its error, and
+`GroupFingerprint` maps each fingerprint to a `FailureGroup`.
+
+When a letter changes, a trigger appends a `GroupDelta` instead of updating a shared counter row, so concurrent failures
+never wait for each other. A periodic job, the *roll-up* (`triage.groups.rollup`), adds these pending deltas to the
+counters. An exact count is therefore a counter plus its pending deltas.
+
+In these models, `version` is the version of the fingerprint algorithm, `n` is a number of letters, `occurrence_count`
+is a number of failures, and `generation` is a build.
 """
 
 from django.contrib.postgres.fields import ArrayField
@@ -31,26 +37,30 @@ class GroupState(models.TextChoices):
 class FailureGroup(models.Model):
     """Dead letters that failed with the same error, and their shared triage state.
 
-    The roll-up task creates a group when it first sees a fingerprint.
+    The periodic roll-up job creates a group when it first sees a fingerprint. The fields that describe the error are
+    taken from one *sample* letter.
 
     Attributes:
-        title: The exception type, or the masked message if the error has no type. Empty until the roll-up task has
-            read a sample letter.
+        title: The exception type, or the masked message if the error has no type. Empty until the roll-up has read the
+            sample letter.
         pattern: The error message with its variable parts replaced by placeholders.
         location: Where in the code the error was raised.
-        message_type: The type of the sample letter. For those of all letters, see `groups.queries.group_types`.
-        letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
-        is_finished: No letter is open, held or recovering, unless a pending delta says so.
-        held_sources, muted_sources: If a user with limited permissions held or muted the group, the sources whose
-            letters that decision covers. NULL for every source.
+        message_type: The type of the sample letter. `triage.groups.queries.group_types` finds the types of all letters.
+        letters, open_letters: The numbers of all letters and of open letters, excluding pending deltas. Used for
+            sorting.
+        is_finished: No letter is open, held or recovering. This also excludes pending deltas.
+        held_sources, muted_sources: The sources whose letters the hold or the mute covers, if the user who set it has
+            permissions for only some sources. NULL for every source.
         fixed_in_generation: In the state `FIXED`, only a failure on this build or a later one is a regression.
-        held_with: The groups whose holds this group shares, unless it has its own. See `groups.shared_holds`.
+        held_with: If this group has inherited its hold from groups with a nearly identical error, their IDs. The hold
+            ends when they are released. See `triage.groups.shared_holds`.
         regressed_after: The failures after this time belong to the latest regression.
-        upgraded_at: When the rules of grouping changed, if this group, or one that it is a part of, existed then.
+        upgraded_at: When an upgrade changed the fingerprint algorithm, if the group existed then. The value is passed
+            on to a group that takes over this group's letters.
         row_version: A counter for optimistic locking.
-        rules_version: The masking rules under which the title, pattern, location and sample were derived. Show those
-            fields only through `letters.descriptions.described`.
-        search_text: Masked, folded text for searches. NULL until the group is indexed.
+        rules_version: The version of the masking rules with which the title, pattern, location and sample were masked.
+            The rules may have changed, so show those fields only through `triage.letters.descriptions.described`.
+        search_text: The masked text that searches match, normalised for comparison. NULL until the group is indexed.
     """
 
     group_id = models.UUIDField(primary_key=True)
@@ -60,7 +70,7 @@ class FailureGroup(models.Model):
     message_type = models.TextField(db_default="")
     sample_letter_id = models.UUIDField(null=True)
     sample_line = models.TextField(null=True)
-    # A real error message of the group, masked. `pattern` is its pattern.
+    # The masked error message from which `pattern` was derived.
     sample_message = models.TextField(db_default="")
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
@@ -113,7 +123,7 @@ class FailureGroup(models.Model):
             ),
             # For replacing the samples of purged letters.
             models.Index(name="deadletters_groups_sample", fields=["sample_letter_id"]),
-            # For groups that the roll-up task has yet to give a title.
+            # For groups that the roll-up has yet to give a title.
             models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
             models.Index(name="deadletters_groups_unindexed", fields=["group_id"], condition=Q(search_text=None)),
             models.Index(name="deadletters_groups_version", fields=["rules_version"]),
@@ -139,12 +149,16 @@ class FailureGroup(models.Model):
 
 
 class GroupFingerprint(models.Model):
-    """Maps a fingerprint to its group. A group has several after a merge or a fingerprint upgrade.
+    """Maps a fingerprint to its group.
+
+    A group has several fingerprints after a merge, or after an upgrade of the fingerprint algorithm.
 
     Attributes:
-        site: `Fingerprint.site`. NULL for other versions, and until `groups.refingerprint` has checked it.
-        replaces: The fingerprints from whose groups it has inherited triage.
-        is_revised: The rules may now give its letters other values, and `groups.refingerprint` has yet to move them.
+        site: A coarser hash that ignores the failing line, and so survives an edit of that line (`Fingerprint.site`).
+            NULL if `version` is not the current version, and until `triage.groups.refingerprint` has checked the row.
+        replaces: The older fingerprints from whose groups this fingerprint has inherited triage state, such as a hold.
+        is_revised: The algorithm has changed in a way that may give this fingerprint's letters other fingerprints, and
+            `triage.groups.refingerprint` has yet to move those letters.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version")
@@ -172,7 +186,8 @@ class GroupAlias(models.Model):
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="aliases")
     merged_by = models.TextField()
     merged_at = models.DateTimeField(db_default=Now())
-    # The data needed to undo the merge (see `groups.merging`). NULL if refingerprinting merged the group.
+    # The data needed to undo the merge (see `triage.groups.merging`).
+    # NULL if the groups were merged automatically, when their fingerprints were recomputed.
     snapshot = models.JSONField(null=True, editable=False)
 
     class Meta:
@@ -219,12 +234,13 @@ class SourceCount(models.Model):
 
 
 class FingerprintSource(models.Model):
-    """When a source failed with a fingerprint, excluding pending deltas.
+    """The times at which one source first and last failed with one fingerprint, as of the latest roll-up.
 
     Attributes:
-        created_at: When the first failure was counted. An imported letter can be much older.
-        regressed_at: When the source first failed in the group's latest regression. It belongs to an earlier
-            regression if it is before the group's `state_at`.
+        created_at: When the roll-up counted the first failure. For an imported letter, `first_seen_at` can be much
+            earlier.
+        regressed_at: When the source first failed after the group had regressed. A time before the group's `state_at`
+            is left over from an earlier regression.
     """
 
     pk = models.CompositePrimaryKey("source_table", "fingerprint", "version")
@@ -242,9 +258,12 @@ class FingerprintSource(models.Model):
 
 
 class GroupDelta(models.Model):
-    """A pending change to the counters.
+    """A change to the group counters that a trigger has recorded, and that the periodic roll-up has yet to apply.
 
-    `occurrence_count` is the number of dead-letterings in `minute` on `generation`. It is 0 for a change of status.
+    Attributes:
+        n: The change in the number of letters.
+        occurrence_count: The number of failures during `minute` on the build `generation`. It is 0 if letters have only
+            changed their status.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -266,9 +285,9 @@ class GroupDelta(models.Model):
 
 
 class GroupHour(models.Model):
-    """The number of dead-letterings by fingerprint, hour, generation (build) and source, for trend charts.
+    """The number of failures by fingerprint, hour, generation (build) and source, for trend charts.
 
-    The source is empty for letters that were purged before trends were counted by source.
+    `source_table` is empty for letters that were purged before trends were counted by source.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version", "hour", "generation", "source_table")
@@ -303,7 +322,7 @@ class HourlyTotal(models.Model):
 
 
 class GroupMinute(models.Model):
-    """Like `GroupHour`, by minute. Kept for 25 hours."""
+    """The number of failures by fingerprint, minute, generation (build) and source. Rows are kept for 25 hours."""
 
     pk = models.CompositePrimaryKey("fingerprint", "version", "minute", "generation", "source_table")
     fingerprint = models.CharField(max_length=16)

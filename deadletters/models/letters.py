@@ -41,7 +41,11 @@ _HAS_BLANK_ERROR = Q(error_text=None) | Q(error_text__regex=r"^\s*$")
 HAS_OUTDATED_FINGERPRINT = Q(error_fingerprint_version=1, fingerprint_checked_at=None) | Q(
     _HAS_BLANK_ERROR, error_fingerprint_version=2
 )
-"""The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `fingerprints.sql`."""
+"""Matches the letters whose fingerprint `triage.groups.refingerprint` has yet to recompute.
+
+These have an unchecked fingerprint of version 1, which SQL computes, or a fingerprint of version 2 for a blank error.
+The condition must match `deadletters_is_outdated` in `fingerprints.sql`.
+"""
 
 IS_ROUTABLE = Q(origin__isnull=False) & (Q(destination__isnull=False) | ~Q(origin__has_key="unrecoverable_reason"))
 """The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
@@ -69,7 +73,7 @@ UNRESOLVED = (RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.
 """The statuses of a letter that still needs a recovery or a decision."""
 
 HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
-"""The letters that wait for `groups.refingerprint.parse_errors`."""
+"""Matches the letters whose error `triage.groups.refingerprint.parse_errors` has yet to parse."""
 
 
 class LetterFacts(NamedTuple):
@@ -94,7 +98,10 @@ class Disposition(models.IntegerChoices):
 
 
 class HoldReason(models.TextChoices):
-    """Why the system holds a letter. If two reasons apply, the letter keeps the reason that is listed first."""
+    """The reason why the system, and not an operator, has put a letter on hold.
+
+    If two reasons apply, the letter keeps the reason that is listed first.
+    """
 
     RESTORED = "restored", gettext_lazy("Database restored")
     INSPECT = "inspect", gettext_lazy("Work may be done")
@@ -105,6 +112,7 @@ class HoldReason(models.TextChoices):
     EXHAUSTED = "exhausted", gettext_lazy("Automatic recovery ended")
 
 
+# The columns and SQL expressions that determine why a letter waits.
 _DECISION_FACTS = (
     *LetterFacts._fields,
     "recovery_status",
@@ -121,13 +129,16 @@ _JOINED_FACTS = " || ' ' || ".join(f"coalesce(({fact})::text, '')" for fact in _
 WAIT_KEY_SQL = f"(left(message_type, {TYPE_PREFIX}) || ' ' || md5({_JOINED_FACTS})) COLLATE \"C\""
 """The SQL for a letter's *wait key*: its message type, followed by a hash of the `_DECISION_FACTS`.
 
-Letters with the same fingerprint and wait key form a *bucket*. They get the same recovery decision, apart from
+Letters with the same fingerprint and wait key form a *bucket*. They wait for the same reason (`Decision`), apart from
 differences in their times and recovery runs. The key starts with the message type, so that the index
 `wh_dead_letters_waits` can be searched by a prefix of the type.
 """
 
 QUEUE_POSITION_SQL = "coalesce(source_row -> 'position', '0')"
-"""Orders the letters of a stream. It stays jsonb, because a cast could reject a row that another system writes."""
+"""The SQL for the position that a letter's message had in its queue, which orders the letters of a stream.
+
+The value stays jsonb, because a cast to a number could fail for a row that another system has written.
+"""
 
 
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
@@ -142,7 +153,10 @@ class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
         return self.order_by("dead_letter_id").select_for_update()
 
     def record_operator(self, actor: str, note: str = "") -> None:
-        """Store the latest operator of the letters and their masked note. A blank `note` keeps the previous note."""
+        """Save `actor` as the operator who last acted on these letters, together with the masked `note`.
+
+        A blank `note` keeps the previous note.
+        """
         note = make_storable(note).strip()
         if note:
             self.update(operator_actor=actor, operator_notes=mask_text(note))
@@ -155,10 +169,12 @@ class DeadLetter(models.Model):
 
     Workers create the letters of queued messages with the SQL function `deadletters_move_batch`. Other SQL clients call
     `move_to_dead_letters`, which does the same for one message. If a recovered message fails again, its letter is
-    reopened and gains another `Occurrence`. The first block of fields follows Whizbang's documented schema.
+    reopened and gains another `Occurrence`. The first block of fields follows the documented dead-letter schema of
+    Whizbang, a .NET library.
 
     Attributes:
-        source_id: The message's id in `source_table`.
+        source_table: The letter's source: the table of a built-in queue, or the name of a connector or remote source.
+        source_id: The message's id in that source.
         envelope: A JSON object with the payload under `event_data`. If the payload is not JSON, the key `decoded` may
             hold the payload as a worker has decoded it.
         recovery_attempts: How many times policies have sent the letter since it was last released.
@@ -168,7 +184,7 @@ class DeadLetter(models.Model):
         operator_actor: The operator who last acted on the letter. `DeadLetterQuerySet.record_operator` writes this
             field and `operator_notes`.
         error_line: The start of `error_text`. SQL truncates the text, so it cannot be masked reliably and is never
-            shown. `letters.queries.rows.load_error_lines` replaces it in memory.
+            shown. `triage.letters.queries.rows.load_error_lines` replaces the value in memory.
         cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
         source_row: The message's remaining columns as JSON, from which recovery rebuilds the message.
@@ -176,15 +192,14 @@ class DeadLetter(models.Model):
         current_item_id: The `RecoveryItem` that is recovering this letter.
         original_id: The message's id before an edited payload was sent under a new id.
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
-        due_since: When the scheduler first found the letter due. If the letter still waits `rules.MAX_WAIT` later, the
-            scheduler holds it.
+        due_since: When the scheduler first found the letter due. If the letter is still waiting
+            `lifecycle.rules.MAX_WAIT` later, the scheduler holds it.
         held_by_group: The group from which the letter inherited its hold.
         decided_at: When an operator last released or reopened this letter.
-        origin: An `Origin` if a connector imported the letter, and otherwise None. The `source_table` of an imported
-            letter is the connector's name.
+        origin: Facts about the source of an imported letter (see `Origin`). None if the letter was not imported.
         redelivered_at: When another system accepted the message of the latest recovery.
-        source_reason: The `SourceReason` of the latest failure, if the source gave a reason. It is `rules.RUNS_ONCE` if
-            the message's handler may run only once.
+        source_reason: The `SourceReason` of the latest failure, if the source gave a reason. It is
+            `lifecycle.rules.RUNS_ONCE` if the message's handler may run only once.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.rules.Event` of the latest transition, or None if there has been none.
         hold_reason: The `HoldReason` for which the system holds the letter. A hold by an operator or a group is stored
@@ -192,10 +207,11 @@ class DeadLetter(models.Model):
             and a given-up letter keeps some reasons in case it is reopened.
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
         dequeued_at: When the original message left its queue for good: it failed for the last time, or was found in a
-            dead-letter queue. `RecoveryToken.dequeued_at` is the same time for the message of a recovery.
+            dead-letter queue. For the message of a recovery, see `RecoveryToken.dequeued_at`.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived warnings.
         reopened_at: When an operator last reopened the letter although its work seemed to be done.
-        error_class, error_code: As in `errors.fingerprints.Fingerprint`. Both are None until the error is parsed.
+        error_class, error_code: The masked name of the exception and its code, by which policies match the letter. Each
+            is "" if the error has none, and None until the error has been parsed.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -300,7 +316,7 @@ class DeadLetter(models.Model):
             ),
         ]
         indexes = [
-            # For the state and the catch-ups of a perspective. Only a prefix of the name is indexed, because other
+            # For finding the letters of a perspective by status. Only a prefix of the name is indexed, because other
             # systems can write names that are too long for an index entry.
             models.Index(
                 Left("perspective_name", 200),
@@ -405,7 +421,7 @@ class DeadLetter(models.Model):
                 fields=["next_recovery_at", "dead_letter_id"],
                 condition=Q(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False),
             ),
-            # For ending the delays of a group's letters when one of them succeeds.
+            # For ending the retry delays of a group's letters when one of those letters is recovered.
             models.Index(
                 name="wh_dead_letters_backoff",
                 fields=["error_fingerprint", "error_fingerprint_version"],
@@ -450,7 +466,7 @@ class DeadLetter(models.Model):
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
-            # For the system's holds. Operators' and groups' holds do not slow down its scans.
+            # For the letters that the system holds. Holds by operators and groups are left out to keep scans fast.
             models.Index(
                 name="wh_dead_letters_system_holds",
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
@@ -475,7 +491,7 @@ class DeadLetter(models.Model):
                 fields=["held_by_group", "dead_letter_id"],
                 condition=Q(held_by_group__isnull=False),
             ),
-            # For the task that replaces the fingerprints of SQL clients.
+            # For the periodic job that recomputes outdated fingerprints.
             models.Index(
                 name="wh_dead_letters_refingerprint",
                 fields=["error_fingerprint_version", "error_fingerprint"],
@@ -497,9 +513,10 @@ class DeadLetter(models.Model):
 
     @cached_property
     def own_stream_id(self) -> UUID | None:
-        """The stream to which the message was sent.
+        """The ID of the stream to which the message was originally sent, or None.
 
-        This differs from `stream_id` only for a sequential perspective, which queues all events under `ALL_STREAMS`.
+        This usually equals `stream_id`. However, a sequential perspective queues the events of all streams under the
+        single ID `ALL_STREAMS`, so for its letters the original stream is looked up with a query.
         """
         if self.stream_id != ALL_STREAMS:
             return self.stream_id
@@ -539,12 +556,18 @@ class DeadLetter(models.Model):
 
     @property
     def fits_by_name(self) -> bool:
-        """Whether the worker that refused the last recovery would accept the arguments if they were matched by name."""
+        """True if a worker refused the last recovery, but would accept the task's arguments matched by parameter name.
+
+        This can happen after a deploy has changed the task's signature. See `RecoveryToken.by_name`.
+        """
         return self.refused_token is not None and self.refused_token.fits_by_name
 
     @property
     def refusal_code(self) -> str:
-        """The code for `refusal`: the consumer's own code, the `Cause` for which sending ended, or an empty string."""
+        """The code that says why the last recovery could not be sent or run, or an empty string.
+
+        This is the consumer's own code if the consumer refused the message, and a `Cause` if sending failed.
+        """
         if self.refused_token is None:
             return ""
         return self.refused_token.refusal_code or ""
@@ -555,7 +578,9 @@ class DeadLetter(models.Model):
         origin = self.origin or {}
         if "worker" in origin:
             return origin["worker"]
-        if origin.get("side") == "worker":  # The report that creates a letter names its worker only in `imported_from`.
+        # "side" says whether a worker or a broker reported the failure. The report that creates a letter names its
+        # worker only in "imported_from".
+        if origin.get("side") == "worker":
             return origin.get("imported_from", "")
         return ""
 
@@ -564,7 +589,7 @@ class DeadLetter(models.Model):
         return isinstance(self.origin, dict) and self.origin.get("message_format") == CELERY_FORMAT
 
     def count_crashes(self) -> int:
-        """Query how many deliveries of the task were lost with their worker, and have reported no result since."""
+        """Count the executions of this task whose worker crashed, and for which no result has arrived since."""
         return TaskDelivery.objects.filter(dead_letter_id=self.pk, state="").count()
 
     def has_remote_source(self) -> bool:
@@ -581,7 +606,10 @@ class DeadLetter(models.Model):
         return list(dict.fromkeys(fetch_all(sql, [self.pk])))
 
     def needs_acknowledgement(self) -> bool:
-        """Query whether the letter has a warning that is more than a notice."""
+        """Query whether an operator must acknowledge a warning before recovering the letter.
+
+        This applies to every warning except those of the class `WarningClass.NOTICE`.
+        """
         return fetch_value("SELECT deadletters_get_warning_restriction(%s)", [self.pk]) is not None
 
 
@@ -694,7 +722,7 @@ class Occurrence(models.Model):
                 include=["outcome"],
                 condition=Q(recovery_ended_at__isnull=False),
             ),
-            # For the calls whose outcome may be unknown, which every step of a run looks up.
+            # For the recoveries whose task may still be running. Every step of a run looks them up.
             models.Index(
                 name="deadletters_occurrences_unsure",
                 fields=["recovery_ended_at"],
@@ -710,11 +738,15 @@ class Occurrence(models.Model):
 
 
 class RecoveryToken(models.Model):
-    """One recovery that hands a letter's message to another system, and what became of that message.
+    """The record of one recovery that sends a letter's message to another system, and of that message's outcome.
 
     The message carries the token, so that a later failure or receipt can be matched with this recovery. A *receipt* is
     a consumer's confirmation that it has processed the message. A *refusal* means that the message could not be sent,
     or that the consumer discarded the message without running it.
+
+    Several fields deal with a Celery task whose signature has changed since it failed. If `f(user, news)` has become
+    `f(user, site, news)`, the stored parameter names would *move* the second argument to the third position. The worker
+    refuses such a recovery until an operator chooses to match the arguments by name or by position.
 
     Attributes:
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
@@ -726,7 +758,8 @@ class RecoveryToken(models.Model):
         sent_at: When the other system accepted the message, or when it became unknown whether that system has it.
         failed_at: When the message last failed, by the source's clock if possible.
         dequeued_at: When the message left its queue for good, so that the broker will not deliver it again.
-        copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
+        copy_failed_at: When a copy of the message that carried no token last failed, while this token was the letter's
+            latest.
         other_letter_id: The first other letter whose message failed with this token.
         due_at: At first, the ETA until which the message stays in the outbox. Later, the time of the consumer's next
             attempt.
@@ -740,8 +773,8 @@ class RecoveryToken(models.Model):
         refusal_parameters: The parameter names of the worker that refused, if they would move an argument. An operator
             then has to choose between `by_name` and `by_position`.
         fits_by_name: The worker that refused would accept a recovery with `by_name`.
-        released_for_build: The build whose deploy released the letter from the hold that the refusal had caused. It is
-            "" if a restart of workers without a common build name released the letter.
+        released_for_build: If a deploy has ended the hold that followed the refusal, the deployed build. It is "" if
+            the hold ended because workers without a common build name were restarted.
         refused_at: When a consumer's refusal arrived.
     """
 

@@ -7,8 +7,9 @@ class Origin(TypedDict, total=False):
     """Every key that `DeadLetter.origin` can have.
 
     An import omits the keys whose values are empty or False, so queries often test only whether a key exists. The
-    exceptions are `is_held` and `note_digest`, which are stored together. `RowBuilder.describe_origin` builds most of
-    the keys, and `connectors.sql` merges them with those of an existing letter.
+    exceptions are `is_held` and `note_digest`, which are stored together even if one is empty or False.
+    `RowBuilder.describe_origin` builds most of the keys. If the letter exists already, the SQL in `connectors.sql`
+    merges the new keys with the stored ones.
 
     Attributes:
         label: The display name of the system in which the message failed.
@@ -18,19 +19,19 @@ class Origin(TypedDict, total=False):
         worker: The name of the last worker that reported a failure after the letter was created. Read
             `DeadLetter.worker_name` instead, which also covers the first report.
         identity: The source's own id for the message, such as a task id, escaped as in a JSON string.
-        digest: The hash of the message's type, destination, body and `ImportedMessage.variant`, which tells apart
-            messages that have the same `identity`.
-        likeness: The hash of the contents of a message in a team's own envelope format, by which an import recognises
-            a failed recovery whose consumer has dropped the recovery token.
-        call: The hash that identical calls of a task share, by which recovery finds duplicates. It covers unmasked
-            values, so never show it.
+        digest: The hash of the message's type, destination, body and `ImportedMessage.variant`. It tells apart messages
+            that have the same `identity`.
+        likeness: The hash of the message's contents, if the message uses an application's own envelope format. When a
+            recovery fails and its consumer has dropped the recovery token, an import finds the letter by this hash.
+        call: A hash that is equal for calls of the same task with the same arguments, by which recovery finds
+            duplicates. It is computed from unmasked values, so never show it.
         route: The fields of `connectors.base.Route`, which decide the letter's destination.
         unrecoverable_reason: Why the message can never be sent, as a text for operators.
         is_read_only: The connector can send neither an edited payload nor to another destination.
-        side: "worker" if a worker reported the failure, or "broker" if a trusted connector found a Celery task in a
-            dead-letter queue.
-        sightings: The fields of `connectors.importing.sightings.Sightings`, which pair a worker's report with the
-            broker's report of the same failure.
+        side: Who reported the failure: "worker" for a worker, or "broker" for a trusted connector that found a Celery
+            task in a dead-letter queue.
+        sightings: The state that is needed to recognise a worker's report and a broker's report as the same failure. It
+            has the fields of `connectors.importing.sightings.Sightings`.
         is_rejected: The consumer that reported the failure rejected the message, so its broker may report it too.
         is_periodic: Celery beat sent the task.
         linked_tasks: The name and the queue (or "") of each other task that this Celery task can start, such as a

@@ -1,4 +1,11 @@
-"""Whether the dashboard could hear each source's workers. See `connectors/celery/reception.py`."""
+"""Track whether workers can reach the dashboard, so that a dashboard outage is not mistaken for a worker crash.
+
+A worker that sends no heartbeats is normally assumed to have crashed. That conclusion is wrong if the dashboard itself
+was down or overloaded. So a worker's silence is measured only up to its source's `Reception.heard_until`, which stops
+advancing during an outage. Queries get that time from `HEARD_UNTIL`.
+
+A periodic *check* in `connectors/celery/reception.py` tests whether the dashboard is reachable, and updates the rows.
+"""
 
 from datetime import timedelta
 from typing import Self
@@ -9,34 +16,45 @@ from django.db.models import F, Q
 from django.db.models.functions import Now
 
 DATABASE = ""
-"""Stands for all the workers and connectors that need only the database."""
+"""The `Reception.source` of the row for all workers and connectors that use the database directly instead of HTTP."""
 BEHIND_AFTER = timedelta(seconds=30)
-"""How long requests must keep failing before the dashboard says that it is behind."""
+"""How long workers' requests must keep failing before the dashboard warns that its data may be out of date."""
 NORMAL_LAG = timedelta(seconds=75)
-"""The time between two checks if cron starts `run-scheduled` once a minute, with a margin."""
+"""The longest normal time between two checks. It allows for cron running `run-scheduled` once a minute."""
 
 
 class ReceptionQuerySet(models.QuerySet["Reception"]):
     def behind(self) -> Self:
-        """The remote sources whose requests keep failing, or whose workers may not be back from an outage."""
+        """Return the rows of the remote sources whose failures may be reaching the dashboard late.
+
+        Either the requests of a source's workers keep failing, or the workers may not have reconnected after an outage.
+        """
         return self.exclude(source=DATABASE).filter(
+            # Requests have failed for a while, and until recently.
             Q(failed_at__gte=F("failing_since") + BEHIND_AFTER, failed_at__gt=Now() - NORMAL_LAG)
+            # Checks are running, but have not advanced `heard_until`.
             | Q(heard_until__lt=F("checked_at") - NORMAL_LAG)
+            # `heard_until` is old, for example because no checks are running.
             | Q(heard_until__lt=Now() - 2 * NORMAL_LAG)
         )
 
 
 class Reception(models.Model):
-    """How well the dashboard hears the workers of a remote source, or of `DATABASE`.
+    """Records whether the workers of one source have been able to reach the dashboard.
 
     Attributes:
-        heard_until: Silence counts up to this time. Each check renews it like a lease, so it is normally in the future.
-        reachable_since: The start of the current series of punctual checks that have found the dashboard reachable.
-        failing_since, failed_at: The first and last of a series of requests that were refused for load or not answered.
-            A URL that does not answer counts as failing until the next check is due.
-        heartbeat_delay: The `SourceWorker.heartbeat_delay` for the workers that do not poll.
-        urls: The URLs that the workers use, each with the Unix time of its last recorded use.
-        answered_urls: Those that have answered a check. The periodic work may have no route to the others.
+        source: The name of a remote source, or `DATABASE`.
+        heard_until: The time up to which a lack of heartbeats counts against a worker. Each successful check extends it
+            like a lease, so it is normally in the future.
+        checked_at: When the periodic check last ran.
+        reachable_since: Since when every check has run on time and has found the dashboard reachable.
+        failing_since, failed_at: The first and the last time in a series of failed requests, which were rejected
+            because of overload or got no answer. A URL that does not answer counts as failing until the next check is
+            due.
+        heartbeat_delay: The `SourceWorker.heartbeat_delay` for the workers that do not poll for recoveries.
+        urls: Maps each dashboard URL that the workers use to the Unix time of its last recorded use.
+        answered_urls: The `urls` that have answered a check at least once. The process that runs the checks may have no
+            network route to the other URLs.
     """
 
     source = models.CharField(max_length=50, primary_key=True)
@@ -57,7 +75,8 @@ class Reception(models.Model):
         default_permissions = ()
 
 
-# The subquery is not correlated, so it runs once. Normally it returns NULL, which PostgreSQL's LEAST ignores.
+# The earlier of the current time and a source's `heard_until`. The subquery builds a JSON object with the sources whose
+# `heard_until` is in the past. It is not correlated, so it runs once. Normally it returns NULL, which LEAST ignores.
 HEARD_UNTIL_SQL = """least(statement_timestamp(), ((
     SELECT jsonb_object_agg(r.source, r.heard_until) FROM deadletters_receptions r
      WHERE r.heard_until < statement_timestamp()
@@ -65,7 +84,9 @@ HEARD_UNTIL_SQL = """least(statement_timestamp(), ((
 HEARD_UNTIL = models.Func(
     "source", template=HEARD_UNTIL_SQL.format(source="%(expressions)s"), output_field=models.DateTimeField()
 )
-"""Replaces `Now()` in a conclusion from silence, for a row that has a `source`.
+"""Use this instead of `Now()` to measure how long a worker has been silent. The queried model needs a `source` field.
 
-It does not fall back on `DATABASE`. Those workers may run the checks themselves, and would stay live after their crash.
+For a source without a `Reception` row, this is the current time, and not the time in the `DATABASE` row. Workers that
+use the database directly may run the checks themselves. Their crash would then stop that row from advancing, and they
+would count as live forever.
 """

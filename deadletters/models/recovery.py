@@ -1,4 +1,13 @@
-"""Recovery policies, bulk recovery runs and deployed builds."""
+"""Recovery policies, recovery runs and deployed builds.
+
+A `RecoveryPolicy` says which letters are recovered automatically, and a `PolicyUpdateJob` applies a changed policy to
+existing letters. A `RecoveryRun` sends a set of letters, and has a `RecoveryItem` for each. A `Generation` is a build
+of a service, whose deploy can start a run.
+
+A *canary* is a letter that a run sends as a trial, before the others. A *policy's run* sends the letters that policies
+cover. It has a *gate*, which keeps those letters waiting until their error has cleared: while the gate is closed, the
+run sends only canaries, and a success opens the gate. `deadletters.recovery` defines the other terms.
+"""
 
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.indexes import GinIndex
@@ -19,7 +28,7 @@ DEFAULT_LIMIT = 10
 DEFAULT_FIRST_DELAY_SECONDS = 60
 EXPIRED_CAUSE = "expired"
 POLICY_CAUSES = (*map(str, Cause), EXPIRED_CAUSE)
-"""The values of `deadletters_get_cause`, by which policies match letters."""
+"""The choices for `RecoveryPolicy.cause`. The SQL function `deadletters_get_cause` returns one for each letter."""
 
 
 class PolicyMode(models.TextChoices):
@@ -31,7 +40,7 @@ class PolicyMode(models.TextChoices):
 
 
 class DeployRetry(models.TextChoices):
-    """Whether a deploy sends a letter, or the letters of a policy."""
+    """Whether a letter is retried automatically after the next deploy and, if not, why not."""
 
     OFF = "off", gettext_lazy("No retry after a deploy")
     ON = "on", gettext_lazy("One retry after each deploy")
@@ -40,18 +49,22 @@ class DeployRetry(models.TextChoices):
 
 
 class RecoveryPolicy(models.Model):
-    """An entry in the list of policies. The first that matches a letter decides; see `policies.sql`.
+    """A rule that decides whether the matching letters are recovered automatically, and how often.
 
-    An empty selector matches every letter. The exception is the cause of an automatic policy, which then covers only
-    ordinary failures: attempts exhausted, or imported and neither terminal nor expired.
+    Policies form an ordered list, and the first policy that matches a letter applies. See `policies.sql`.
+
+    The fields in `SELECTORS` choose the letters, and an empty selector matches every letter. The exception is an empty
+    `cause` in a policy that is not manual, which matches only *ordinary* failures: messages that have used all their
+    attempts, and imported failures that are neither terminal nor expired.
 
     Attributes:
-        position: The place in the list. The defaults come after all other policies.
-        is_default: The policy came with the database. Its mode, limit and delay may have been edited.
-        max_recoveries: The limit: how often the policy sends a letter at most.
+        position: The place in the list. The default policies come after all other policies.
+        is_default: The policy was created with the database. Its mode, limit and delay may have been edited since.
+        max_recoveries: The maximum number of times that the policy sends one letter.
         first_delay_seconds: The time from a failure or its import to the first send. Later delays double.
-        retries_after_deploy: In any mode, and outside the limit, a letter is sent once on each build on which it has
-            not failed. This covers Celery only if `source` names it, and only ordinary failures unless `cause` is set.
+        retries_after_deploy: Also send a letter once on each deployed build on which it has not failed. This works in
+            every mode, and does not count towards `max_recoveries`. It covers Celery tasks only if `source` names their
+            source, and only ordinary failures unless `cause` is set.
     """
 
     SELECTORS = ("source", "message_type", "error_class", "error_code", "cause", "failure_reason")
@@ -64,7 +77,7 @@ class RecoveryPolicy(models.Model):
     source = models.CharField(max_length=200, blank=True, default="", db_default="")
     # A pattern in which `*` is the only wildcard.
     message_type = models.CharField(max_length=500, blank=True, default="", db_default="")
-    # Both must equal the letter's.
+    # Unless they are empty, these two must equal the letter's fields of the same names.
     error_class = models.CharField(max_length=200, blank=True, default="", db_default="")
     error_code = models.CharField(max_length=200, blank=True, default="", db_default="")
     cause = models.CharField(max_length=20, blank=True, choices=[(c, c.replace("_", " ")) for c in POLICY_CAUSES])
@@ -120,11 +133,16 @@ class RecoveryPolicy(models.Model):
 
 
 class PolicyUpdateJob(models.Model):
-    """A background job that applies a changed policy or group to existing letters, newest first.
+    """A background job that applies a changed policy, or a changed hold of a group, to existing letters.
 
-    The job is created in the same transaction as the change and deleted on completion. `cursor_at` and `cursor_id`
-    identify the last letter processed, and are None until the job starts. A policy's job has the policy's `source`,
-    `message_type`, `cause` and `failure_reason`.
+    The job is created in the same transaction as the change, processes the newest letters first, and is deleted on
+    completion. See `lifecycle.policies.apply`.
+
+    Attributes:
+        source, message_type, cause, failure_reason: For a changed policy, the selectors that choose the letters to
+            update.
+        group_id: For a changed group, its ID.
+        cursor_at, cursor_id: The `dead_lettered_at` and ID of the last letter processed. None until the job starts.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -179,26 +197,32 @@ def _is_object(column: str) -> Q:
 
 
 class RecoveryRun(models.Model):
-    """A bulk recovery. Its selection is fixed as a snapshot of `RecoveryItem` rows before it starts.
+    """The recovery of a set of letters, started by an operator, a policy or a deploy.
+
+    Before a run starts, its selection is saved as a *snapshot* of `RecoveryItem` rows. The exception is a policy's run,
+    which gains items as letters become due.
 
     Attributes:
         scope: The requested filter or list of letter ids. `scope_label` describes it.
-        plan: Canary size, window growth, rate limit, stop rule and timing. See `deadletters.recovery.plan`.
+        plan: The options that control how fast the run sends and when it stops. See `deadletters.recovery.plan`.
         patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
             text to keep numbers exact.
         confirmed_at: When a user started the run. `starts_at` can be later.
-        has_gate: True for a policy's run, through which policies send the letters of one group and source. Its gate
-            keeps the letters waiting until their error has cleared. See `recovery.gate`.
+        has_gate: True for a policy's run, through which policies send the letters of one group and source. Its *gate*
+            keeps the letters waiting until a trial letter (a *canary*) succeeds. See `deadletters.recovery.gate`.
         waiting_since: When the gate closed. None while it is open, or if there is no gate. See `is_gate_closed`.
-        next_canary_at: When the closed gate can send its next canary. `canary_count` counts all that it has sent.
-        opened_at: When a success last opened the gate. The window and the stop rule count only later items.
-        interrupted_at: When the run was last paused, or its schedule disabled. Its letters' `MAX_WAIT` restarts then.
+        next_canary_at: When the run may send its next canary while the gate is closed.
+        canary_count: The total number of canaries that the run has sent through its closed gate.
+        opened_at: When a success last opened the gate. Only later items count when the run decides how fast to send,
+            and whether too many letters have failed.
+        interrupted_at: When the run was last paused, or the recovery schedule was disabled. The time limit for its
+            waiting letters (`lifecycle.rules.MAX_WAIT`) restarts then.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
-            that its user may recover. The snapshot narrows them to those of its letters.
-        warnings: The distinct warnings of the letters in the snapshot, most frequent first. `warned_count` is the
-            number of letters with more than a notice. The texts are only displayed: a letter that gains a warning
-            later gets a new version, and so is not sent.
+            that the run's user may recover. Taking the snapshot narrows them to the sources of the selected letters.
+        warnings: The distinct warnings of the letters in the snapshot, most frequent first. They are only for display.
+            A letter that gains a warning later gets a new `row_version`, which keeps the run from sending it.
+        warned_count: The number of letters in the snapshot with a warning that an operator must acknowledge.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
         failing_since: When the dispatcher began to get errors for this run, if it has had no success since.
         row_version: A counter for optimistic locking.
@@ -212,10 +236,10 @@ class RecoveryRun(models.Model):
     plan = models.JSONField()
     patch = models.TextField(db_default="")
     patched_by = models.TextField(db_default="")
-    destination = models.TextField(db_default="")  # An operator's choice, which each letter gets as it is sent.
+    destination = models.TextField(db_default="")  # If set, each letter gets this destination as it is sent.
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
-    generation_source = models.TextField(db_default="")  # The `Generation.source` of a retry's build.
+    generation_source = models.TextField(db_default="")  # For a build retry, the build's `Generation.source`.
     actor = models.TextField()
     actor_id = models.TextField(db_default="")
     reason = models.TextField(db_default="")
@@ -279,7 +303,7 @@ class RecoveryRun(models.Model):
                 name="deadletters_recovery_runs_json_objects",
                 condition=_is_object("scope") & _is_object("plan"),
             ),
-            # Concurrent checks start only one run for a group and a build of a source.
+            # Keeps concurrent workers from starting two retries for the same group, build and source.
             models.UniqueConstraint(
                 name="deadletters_recovery_runs_one_build_retry",
                 fields=["group_id", "generation", "generation_source"],
@@ -303,7 +327,7 @@ class RecoveryRun(models.Model):
             # For the recovery history of a group, including runs that covered several groups.
             models.Index(name="deadletters_runs_group", fields=["group_id", "-created_at"]),
             GinIndex(name="deadletters_runs_fingerprints", fields=["fingerprints"]),
-            # For the group page, which polls for runs that wait or have waited.
+            # For the group page, which polls for the current and past runs of policies.
             models.Index(name="deadletters_runs_gates", fields=["finished_at"], condition=Q(has_gate=True)),
             # For listing the retries of a build.
             models.Index(
@@ -319,7 +343,7 @@ class RecoveryRun(models.Model):
 
     @property
     def only_source(self) -> str:
-        """The source of all its letters, or an empty string if there may be several."""
+        """The source of all the run's letters, or an empty string if there may be several sources."""
         return self.sources[0] if self.sources and len(self.sources) == 1 else ""
 
     @property
@@ -333,7 +357,7 @@ class RecoveryRun(models.Model):
 
     @property
     def is_gate_closed(self) -> bool:
-        """True if this is a policy's run that may send only canaries, until one succeeds."""
+        """True if this is a policy's run that may send only trial letters (canaries), until one of them succeeds."""
         return self.waiting_since is not None
 
     @property
@@ -342,14 +366,17 @@ class RecoveryRun(models.Model):
 
     @property
     def has_opened(self) -> bool:
-        """True if a success has opened the run's gate. A policy's run starts with the `opened_at` of the last one."""
+        """True if a successful recovery in this run has opened its gate, so that the waiting letters could be sent.
+
+        A policy's run inherits `opened_at` from the previous run, so a time before `started_at` does not count.
+        """
         if self.opened_at is None:
             return False
         return self.started_at is None or self.opened_at >= self.started_at
 
     @property
     def is_by_policy(self) -> bool:
-        """The name of `has_gate` in the API and in exports. Other code uses `has_gate`."""
+        """True if the run sends letters for recovery policies. The API and exports use this alias of `has_gate`."""
         return self.has_gate
 
     @property
@@ -359,21 +386,25 @@ class RecoveryRun(models.Model):
 
     @property
     def is_automatic(self) -> bool:
-        """True if no operator has asked for the run, so that it follows the recovery schedule."""
+        """True if a policy or a deploy started the run. Such a run sends only while automatic recovery is enabled."""
         return self.has_gate or self.is_build_retry
 
     @property
     def offers_policy(self) -> bool:
-        """True if an operator's run has stopped at its canaries, so that only a policy would keep trying."""
+        """True if the user should be advised to add a recovery policy.
+
+        This is the case when a manual run has stopped because its trial letters (canaries) failed. Unlike that run, a
+        policy would keep trying.
+        """
         return self.kind == RunKind.MANUAL and self.stop_reason == StopReason.CANARY_FAILED
 
     @cached_property
     def last_canary(self) -> "RecoveryItem | None":
-        """The item that the gate has sent last since it closed."""
+        """The latest trial item (canary) sent since the run's gate closed. None while the gate is open."""
         return self.get_canaries().order_by("-sent_at").first() if self.is_gate_closed else None
 
     def get_canaries(self) -> "models.QuerySet[RecoveryItem]":
-        """Return the items that a closed gate has sent since it closed."""
+        """Return the trial items (canaries) that the run has sent since its gate closed. The gate must be closed."""
         return self.items.filter(NOT_RETURNED_TO_SCHEDULER, sent_at__gte=self.waiting_since)
 
     @property
@@ -404,28 +435,34 @@ class ItemState(models.TextChoices):
 
 
 TRIED_POSITION = 2**40
-"""Added to the position of an item that has failed and waits again."""
+"""Added to the `position` of an item that has failed and waits again, so that it sorts after all untried items."""
 RANDOM_ORDER = MD5(Cast("item_id", models.TextField()))
-"""Shuffles the items of a run, in a way that can be indexed."""
+"""A pseudo-random order for the items of a run. Unlike `random()`, a hash of the ID can be indexed."""
 NOT_RETURNED_TO_SCHEDULER = Q(sends_left__isnull=False)
-"""Matches the items of a policy's run, except those that it has skipped and then returned to the scheduler."""
+"""Matches the items that still belong to a policy's run.
+
+When such a run skips a letter and leaves it for the scheduler to check again, it clears the item's `sends_left`.
+"""
 
 
 class RecoveryItem(models.Model):
-    """A letter in the snapshot of a run.
+    """One letter in one recovery run, with the state of its recovery.
 
-    The letter is sent only if its `cycle` and `row_version` are unchanged, unless the scheduler has selected it. There
-    is no foreign key to the letter, so the run's report survives a purge.
+    There is no foreign key to the letter, so the run's report survives when the letter is deleted.
 
     Attributes:
+        cycle, row_version: The letter's values when it was selected. The letter is sent only if they are unchanged,
+            unless the scheduler selected it.
         position: The order in which the items are sent, after the canaries.
-        call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
-        is_canary: The letter is one of those that a run without a gate tries first.
-        sends_left: What remained of the policy's limit when the letter last fell due. Canaries with more go first.
-            None if the run has no gate, or has returned the letter to the scheduler. See `NOT_RETURNED_TO_SCHEDULER`.
-        reason: An `ItemReason`, or the `Decision` that rejected the letter. `reason_params` has the label's parameters.
+        call_id: A hash that is equal for identical calls (the same task and arguments), in any run. It depends on
+            secrets, so it is never shown.
+        is_canary: In a run without a gate, the letter is one of those that are sent first, as a trial.
+        sends_left: In a policy's run, how many more sends the policy allowed when the letter last became due. The run
+            prefers letters with more sends left as canaries. None in other runs; see also `NOT_RETURNED_TO_SCHEDULER`.
+        reason: Why the letter was not recovered: an `ItemReason`, or the `Decision` that kept it from being sent.
+            `reason_params` has the values for the placeholders in the reason's label.
         delayed_until: When the message is due, if it has an ETA, its handler raised `Delay`, or it is retrying.
-        is_retrying: An attempt has failed since the item was sent, and was not the last.
+        is_retrying: An attempt has failed since the item was sent, and another attempt will follow.
     """
 
     item_id = models.UUIDField(primary_key=True)
@@ -518,13 +555,13 @@ class RecoveryItem(models.Model):
 class Generation(models.Model):
     """A build of a service, with the message types and perspectives that it handles.
 
-    `deployed_at` is when all live workers first reported this build or a later one. For a source without workers, it is
-    when a failure first named the build. Whatever waits for a build waits for this.
-
-    `next_scan_at` postpones the next search for letters to retry on the build, if the last one was slow.
-
-    `source` is "" for a build of this project's queue workers. Otherwise the workers or the failures of that source
-    have named the build, and `service` has the same value.
+    Attributes:
+        source: "" for a build of this project's own queue workers. Otherwise, the source whose workers or failures have
+            reported the build. In that case `service` has the same value.
+        deployed_at: When all live workers first reported this build or a later one. For a source without workers, it is
+            when a failure first named the build. Until this time is set, the build does not count as deployed.
+        next_scan_at: The earliest time for the next search for letters to retry on this build. It is set after a slow
+            search.
     """
 
     id = models.BigAutoField(primary_key=True)

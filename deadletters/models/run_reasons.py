@@ -27,7 +27,7 @@ class StopReason(models.TextChoices):
     ERASED = "erased", _("stopped automatically: its selection or patch named a subject that was erased")
     NO_MATCHES = "no_matches", _("no letters match")
 
-    # Only runs that an earlier version started have these.
+    # These reasons occur only in runs that an earlier version of Deadletters started.
     ERROR_DID_NOT_CLEAR = "error_did_not_clear", _("stopped automatically: its time to wait has ended")
     PACE_REMOVED = (
         "pace_removed",
@@ -45,7 +45,10 @@ class PauseReason(models.TextChoices):
 
 
 class ItemReason(models.TextChoices):
-    """Why an item was not recovered, unless its letter's `Decision` says so."""
+    """Why a run did not recover one of its letters.
+
+    `RecoveryItem.reason` stores one of these codes, or else the `Decision` that kept the letter from being sent.
+    """
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     WITHDRAWN = "withdrawn", _("cancelled before it left its queue")
@@ -89,7 +92,10 @@ class ItemReason(models.TextChoices):
 
 
 def format_reason(choices: type[models.TextChoices], code: str, params: object) -> str:
-    """Return the translated label with its parameters. An unknown code is returned unchanged."""
+    """Return the translated label of `code` in `choices`, with its placeholders filled in from the dict `params`.
+
+    A missing parameter is shown as "?". An unknown code is returned unchanged.
+    """
     if code not in choices.values:
         return code
     formatted_params: defaultdict[str, object] = defaultdict(lambda: "?")
@@ -100,7 +106,11 @@ def format_reason(choices: type[models.TextChoices], code: str, params: object) 
 
 
 def format_item_reason(code: str, params: object) -> str:
-    """Return the translated label of `RecoveryItem.reason`. That of a `Decision` is its sentence, as a phrase."""
+    """Return the translated text for a `RecoveryItem.reason`, which is an `ItemReason` or a `Decision`.
+
+    The sentence of a `Decision` loses its initial capital and its full stop, to match the style of the `ItemReason`
+    labels.
+    """
     if code in ItemReason.values or code not in list(Decision):
         return format_reason(ItemReason, code, params)
     sentence = str(Decision(code).general_sentence)

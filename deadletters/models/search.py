@@ -1,34 +1,46 @@
-"""The stored, masked view of each letter, which searches read instead of the original."""
+"""The search index: a copy of each letter's searchable text, with its secrets masked.
+
+Searches read this copy instead of the letter, so that a user cannot find a secret by searching for it. Each entry
+records the version of the masking rules that produced it (`rules_version`), and is rebuilt when the rules or the letter
+change.
+"""
 
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models.functions import Now
 
 PENDING = ""
-"""The `rules_version` of a row that has not been masked since it was created or its original changed."""
+"""The `rules_version` of a row that has yet to be masked, because it is new or its unmasked original has changed."""
 OUTDATED = "0"
-"""The `rules_version` of a row that is to be rebuilt, after the pending rows, although its original is unchanged."""
+"""The `rules_version` of a row that must be rebuilt although its original is unchanged. `PENDING` rows go first."""
 
 
 class LetterSearchEntry(models.Model):
-    """What queries need from a letter's masked view. Only rows with the current `rules_version` may be used.
+    """The masked error and payload of one letter, for searches and lists.
 
-    This is a separate table so that moves and status changes do not have to update a trigram index. The triggers that
-    create, reset and delete entries are in `search.sql`, and `letters.search` fills them in.
+    Use only the entries whose `rules_version` is the current version of the masking rules.
+
+    This is a separate table so that creating a letter or changing its status does not have to update a trigram index.
+    The triggers in `search.sql` create, reset and delete entries, and `triage.letters.search` fills them in.
 
     Attributes:
-        reset_at: When the original last changed. An entry that was built from an earlier original is not saved.
-        error_line: The line by which lists show the error.
-        has_secrets: False if the message has no masked value that an error could quote.
-        errors: Otherwise, the letter's errors without those values, or None for each that quotes none. The keys are
-            hashes; see `payloads.page_errors`. The field is None if masking has failed.
-        text: The error lines and the message type, folded for searching, and a word for each identifier in the headers.
-        payload: The payload as JSON text, folded for searching.
+        reset_at: When the letter's content last changed. An entry that was built from earlier content is not saved.
+        error_line: The one-line summary of the error that lists show.
+        has_secrets: False if the message has no masked value that an error text could quote.
+        errors: If `has_secrets`, maps a hash of each of the letter's error texts to that text with the secrets hidden,
+            or to None if the text quotes no secret. The whole field is None if masking has failed. See
+            `contents.payloads.page_errors`.
+        text: The error lines and the message type, normalised for searching, and a word for each identifier in the
+            headers.
+        payload: The payload as JSON text, normalised for searching.
         hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
-        attributes: See `payloads.attributes`.
-        is_incomplete: The payload or the headers are hidden in any part, or too large for `attributes`.
-        has_unnamed_arguments: The result of `deadletters_has_unnamed_arguments`, or None. Masking does not affect it.
-        subjects_version: The version of the subject rules that has seen the letter. See `subjects.sql`.
+        attributes: The message's fields as strings for filtering, such as `payload.address.country=CH`. See
+            `contents.payloads.attributes`.
+        is_incomplete: Part of the payload or the headers is hidden, or they are too large for `attributes`.
+        has_unnamed_arguments: The letter is a Celery task that may have positional arguments whose names are unknown.
+            None until the entry is filled in. This caches `deadletters_has_unnamed_arguments`, and is unaffected by
+            masking.
+        subjects_version: The version of the subject rules that was last applied to the letter. See `subjects.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -62,9 +74,10 @@ class LetterSearchEntry(models.Model):
 
 
 class IndexVersion(models.Model):
-    """A version of the masking rules with which a worker has rebuilt entries.
+    """A version of the masking rules that a worker has used to rebuild the search index.
 
-    Workers with different rules would undo each other's work, so the version that appeared last takes precedence.
+    Workers with different rules would keep overwriting each other's entries, so the version that appeared last takes
+    precedence.
     """
 
     rules_version = models.TextField(primary_key=True)

@@ -1,4 +1,4 @@
-"""The limits of auth groups. See `deadletters.base.source_permissions`."""
+"""Restrict a Django auth group's permissions to some sources. See `deadletters.base.source_permissions`."""
 
 from django.contrib.auth.models import Group
 from django.contrib.postgres.fields import ArrayField
@@ -6,12 +6,13 @@ from django.db import models
 
 
 class SourceLimit(models.Model):
-    """Limits the permissions of an auth group to some sources. With no sources, they apply to none.
+    """Limits the permissions of a Django auth group to the letters of the listed sources.
 
-    Neither column is a foreign key: a router may keep the groups in another database, and a source can be removed.
+    Neither field is a foreign key: a database router may keep the auth groups in another database, and a source can be
+    removed.
 
     Attributes:
-        sources: Values of `DeadLetter.source_table`.
+        sources: Values of `DeadLetter.source_table`. If the list is empty, the permissions apply to no source.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -21,7 +22,7 @@ class SourceLimit(models.Model):
     class Meta:
         db_table = "deadletters_source_limits"
         required_db_vendor = "postgresql"
-        default_permissions = ()  # The permission to change auth groups applies.
+        default_permissions = ()  # Editing a limit needs the permission to change auth groups.
 
     def __str__(self) -> str:
         group = Group.objects.filter(pk=self.auth_group_id).first()

@@ -1,4 +1,9 @@
-"""The sources that report over HTTP, their tokens, and the workers that capture failures."""
+"""The services that report failures to the dashboard, and the state of their workers.
+
+A `RemoteSource` is a service that reports over HTTP, and authenticates with a `SourceToken`. Each of its workers sends
+heartbeats, which update a `SourceWorker` row and add to the hourly `TaskCount` rows. A few of the workers also poll for
+recoveries to send, and `Poller` records which.
+"""
 
 from datetime import timedelta
 from typing import Self
@@ -13,15 +18,17 @@ from deadletters.models.reception import HEARD_UNTIL, HEARD_UNTIL_SQL
 
 WORKER_TIMEOUT = timedelta(seconds=60)
 """How long a worker counts as live after its last request, in addition to its `heartbeat_delay`."""
+# Matches the workers that are running. `HEARD_UNTIL` is normally the current time, but stands still while the dashboard
+# is unreachable, so that an outage does not make workers look crashed. `IS_LIVE_SQL` is the same condition for raw SQL.
 IS_LIVE = Q(is_stopped=False, last_seen_at__gt=HEARD_UNTIL - WORKER_TIMEOUT - F("heartbeat_delay"))
 IS_LIVE_SQL = f"""(
     NOT is_stopped AND
     last_seen_at + heartbeat_delay > {HEARD_UNTIL_SQL.format(source="source")} - interval '{WORKER_TIMEOUT.seconds} s'
 )"""
 MAX_VARIANTS = 20
-"""How many different route tables, or sets of patterns, are read from a source's workers. The newest come first."""
+"""The most distinct values of `routes`, or of `logged_errors`, to read from a source's workers, newest first."""
 USE_PRECISION = timedelta(minutes=1)
-"""How often the use of a token is recorded."""
+"""The minimum time between two updates of `SourceToken.last_used_at`."""
 
 
 class RemoteSource(models.Model):
@@ -47,10 +54,14 @@ class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
         return self.filter(Q(expires_at=None) | Q(expires_at__gt=Now()))
 
     def in_use(self) -> Self:
+        """Return the tokens that a worker has used recently, whether or not they are valid."""
         return self.filter(last_used_at__gt=HEARD_UNTIL - USE_PRECISION - WORKER_TIMEOUT)
 
     def refused(self) -> Self:
-        """Tokens that workers still use although they have ended. The age limit keeps a thief from making noise."""
+        """Return the expired or revoked tokens that workers are still trying to use.
+
+        Tokens that expired more than 7 days ago are left out, so that a stolen token cannot cause alerts indefinitely.
+        """
         return self.in_use().filter(last_used_at__gte=F("expires_at"), expires_at__gt=Now() - timedelta(days=7))
 
 
@@ -59,9 +70,10 @@ class SourceToken(models.Model):
 
     Attributes:
         digest: The SHA-256 hash of the token, which is not stored.
-        suffix: The last characters of the token, by which people recognise it.
+        suffix: The last characters of the token, by which users recognise it.
         expires_at: When a token that has been rotated or revoked stops working.
-        last_used_at: Accurate to `USE_PRECISION`. It includes requests that were refused because the token had ended.
+        last_used_at: When a request last presented the token, even if the token had expired. Accurate to
+            `USE_PRECISION`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -81,18 +93,25 @@ class SourceToken(models.Model):
 
 
 class TaskCount(models.Model):
-    """The outcomes of one task in the batches that began in one hour.
+    """How often one task succeeded and failed during one hour.
+
+    Workers report their counts in batches, with their heartbeats. A batch is added to the hour in which the worker
+    began counting it.
 
     Attributes:
         source: The `source_table` of the task's letters.
-        task: Their `message_type`, or the name of a destination or a perspective. Not masked.
-        failed: The messages that got a letter.
-        failed_attempts: The attempts that failed, whether or not they were retried. Only for the built-in queues.
-        last_success_at: When a heartbeat last reported a run that returned.
-        started_at: No outcome is older than this. None means `hour`.
-        logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
-        succeeded_since_failure: The successes in the batches that began after `failure_reported_at`. The order of
-            outcomes within a batch, or in batches that overlap, is unknown.
+        task: The `message_type` of those letters, or the name of a destination or a perspective. Not masked.
+        failed: The number of messages that became letters.
+        failed_attempts: The number of failed attempts, whether or not they were retried. Only for the built-in queues.
+        logged_error: The number of executions that logged an error, but returned normally. If the option
+            `logged_errors` makes such an execution a failure, it counts as `failed` instead.
+        succeeded_since_failure: The number of successes in the batches that began after `failure_reported_at`. Other
+            successes may have preceded the failure, because the order within a batch, or in overlapping batches, is
+            unknown.
+        started_at: When the row's earliest batch began. None means `hour`.
+        failure_reported_at: When a heartbeat last reported a `failed` message.
+        last_logged_at: When a heartbeat last reported a `logged_error`.
+        last_success_at: When a heartbeat last reported an execution that returned normally.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -125,28 +144,38 @@ class SourceWorkerQuerySet(models.QuerySet["SourceWorker"]):
 
 
 class SourceWorker(models.Model):
-    """One run of a worker that captures failures, for a remote source or for the Celery connector.
+    """A worker that reports failures, for a remote source or for the Celery connector, as of its last heartbeat.
+
+    A worker gets a new row each time that it starts. Its *spool* is the directory in which its reports (*records*) wait
+    until the dashboard has stored them.
 
     Attributes:
         worker_id: Chosen by the worker each time that it starts.
         name: For display, such as "celery@host".
-        destinations: The queues for which it claims recoveries.
-        routes: The queue to which its code sends each task.
-        brokers: The addresses of its broker, without credentials.
-        visibility_timeout: Seconds until its broker delivers a message again that a killed worker had taken.
-        spool_id: The same for all workers that use one spool, or "" if it is unknown.
-        spooled: Records that are waiting to be sent.
-        refused: Records that the dashboard has refused, and the worker keeps.
-        dropped: Records that were lost because the spool was full.
-        counts_sequence: The number of its last batch of task counts, or None if it reports no counts.
-        checks: The checks that it supports, such as "signature".
-        logged_errors: Its option of that name, as [pattern, value] pairs, because jsonb would reorder an object.
-        fail_on_logged_exception: That option of a client older than `logged_errors`, and otherwise None.
-        description_digest: A hash of the `DESCRIPTION_FIELDS` that were last stored, and of the masking settings.
-        routes_hash, patterns_hash: Let a query read these large values from one of the workers that share them.
-        heartbeat_delay: What the dashboard has told it to add to the usual 20 seconds between heartbeats.
-        connected_since: The start of its current series of requests without a long gap.
-        is_stopped: It has reported that it is shutting down.
+        destinations: The queues for which the worker claims recoveries.
+        routes: The queue to which the worker's code sends each task.
+        brokers: The addresses of the worker's broker, without credentials.
+        visibility_timeout: Seconds until the broker redelivers a message that a killed worker had taken.
+        spool_id: The same for all workers that share a spool, or "" if it is unknown.
+        spooled: The number of records that are waiting to be sent.
+        refused: The number of records that the dashboard has refused, and that the worker keeps.
+        dropped: The number of records that were lost because the spool was full.
+        counts_sequence: The sequence number of the last batch of task counts, which keeps a repeated batch from being
+            counted twice. None if the worker reports no counts.
+        checks: The checks that the worker can make before it runs a recovery, such as "signature".
+        logged_errors: The worker's option `logged_errors`, which says for which tasks a logged error is a failure. It
+            is stored as [pattern, value] pairs, because their order matters and jsonb would reorder the keys of an
+            object.
+        fail_on_logged_exception: The option that older clients report instead of `logged_errors`. None for newer
+            clients.
+        description_digest: A hash of the masking settings and of the heartbeat fields that rarely change
+            (`common.heartbeats.DESCRIPTION_FIELDS`), as they were last stored.
+        routes_hash, patterns_hash: Hashes of `routes` and `logged_errors`. Those values can be large, so a query reads
+            them from only one of the workers that have the same hash.
+        heartbeat_delay: The time that the dashboard has told the worker to add to the usual 20 seconds between
+            heartbeats.
+        connected_since: Since when the worker has been sending requests without a long gap.
+        is_stopped: The worker has reported that it is shutting down.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -205,12 +234,15 @@ class SourceWorker(models.Model):
 
 
 class Poller(models.Model):
-    """A worker's place among the few that poll for recoveries. See `pollers.sql`.
+    """Records that a worker is one of the few that poll the dashboard for recoveries to send.
+
+    Workers that can replace each other form a *pool*, and only the oldest and newest workers of each pool poll. See
+    `pollers.sql`.
 
     Attributes:
-        pool: A hash of the source and, for most pools, a queue, a broker and a build.
-        worker: The row counts only while this worker exists and is live.
-        polls_until: When the worker loses its place, unless a claim renews it.
+        pool: The ID of the pool. It is a hash of the source and, for most pools, a queue, a broker and a build.
+        worker: The polling worker. The row is ignored unless this worker exists and is live.
+        polls_until: When the worker stops counting as a poller. Its requests for recoveries extend this time.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,4 +1,9 @@
-"""Subjects: the business entities, such as order 42, that a failure is attributed to."""
+"""Subjects: the business entities, such as order 42, that a failure is attributed to.
+
+A letter gets its subjects (`DeadLetterSubject`) from the code that failed, or from a `SubjectRule`, which extracts IDs
+from the message with a JMESPath expression. `SubjectCount` counts the letters of each subject. To keep concurrent
+failures from waiting for one counter row, triggers append `SubjectDelta` rows, which a periodic job adds to the counts.
+"""
 
 import math
 import re
@@ -20,13 +25,17 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import MASK, mask_subject, mask_text
 
 RULE_POSITION = 1_000_000
-"""The subjects that a `SubjectRule` has found come after this `position`, and those of a failure before it."""
+"""Divides the values of `DeadLetterSubject.position` into two ranges.
+
+Subjects that the failure itself named have lower positions, and subjects that a `SubjectRule` found have higher ones.
+"""
 IS_AMONG_FIRST = Q(position__lte=20) | Q(position__range=(RULE_POSITION, RULE_POSITION + 20))
-"""Limits a summary of many letters to the first subjects from each letter's failure, and the first from rules."""
+"""Limits a summary of many letters to each letter's first subjects from its failure, and its first from rules."""
 MAX_TYPE_LENGTH = 50
 MAX_EXPRESSION_LENGTH = 200
 MAX_PATTERN_LENGTH = 200
 MAX_GROWTH = 256
+"""The highest `estimate_growth` that the expression of a `SubjectRule` may have."""
 
 
 class DeadLetterSubject(models.Model):
@@ -54,14 +63,14 @@ class DeadLetterSubject(models.Model):
 
 
 class SubjectCount(models.Model):
-    """The number of letters (`n`) with a given subject and status, excluding pending deltas."""
+    """The number of letters (`n`) with a given subject and status, excluding pending `SubjectDelta` rows."""
 
     pk = models.CompositePrimaryKey("subject_key", "recovery_status")
     subject_key = models.UUIDField()
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     type = models.TextField()
     id = models.TextField()
-    masked_id = models.TextField(null=True)  # Searched instead of `id`, while `rules_version` is current.
+    masked_id = models.TextField(null=True)  # Searches match this instead of `id`, if `rules_version` is current.
     rules_version = models.TextField(db_default=PENDING)
     n = models.BigIntegerField(db_default=0)
     last_seen_at = models.DateTimeField(db_default=Now())
@@ -108,9 +117,10 @@ def validate_subject_type(subject_type: str) -> None:
 
 @lru_cache
 def estimate_growth(expression: str) -> int:
-    """Return how many times larger than its input a result can be.
+    """Estimate how many times larger than its input the result of a JMESPath expression can be.
 
-    Lists multiply it, as in `[@, @] | [@, @]`, and each to_string() can double it by escaping.
+    A short expression can produce a huge result. Each list multiplies the size by its number of elements, so `[@, @] |
+    [@, @]` makes four copies of the input. Each call of `to_string()` can double the size by escaping.
     """
     without_indexes = re.sub(r"\[[\d*-]*\]", "", expression)  # Removes `[0]`, `[-1]`, `[*]` and `[]`.
     lists = re.split(r"[\]})]", without_indexes)  # A closing bracket ends a list, an object or a list of arguments.
@@ -120,12 +130,14 @@ def estimate_growth(expression: str) -> int:
 
 
 def validate_expression(expression: str) -> None:
+    """Raise ValidationError if `expression` is not valid JMESPath, or if its result could be too large."""
     if estimate_growth(expression) > MAX_GROWTH:
         raise ValidationError(_("This expression has too many lists and to_string() calls."), code="invalid")
     message = _("This is not a valid JMESPath expression. %(problem)s")
     try:
         compiled = jmespath.compile(expression)
     except (ValueError, RecursionError) as error:
+        # Keep only the first line, without the words that introduce a copy of the expression.
         problem = str(error).partition("\n")[0].removesuffix(", for expression:").removesuffix(":")
         raise ValidationError(message, code="invalid", params={"problem": problem}) from None
     try:
@@ -133,11 +145,14 @@ def validate_expression(expression: str) -> None:
     except (UnknownFunctionError, ArityError) as error:
         raise ValidationError(message, code="invalid", params={"problem": error}) from None
     except (JMESPathError, TypeError, ValueError, ArithmeticError):
-        pass  # It may work with a real message.
+        pass  # The expression fails for the empty test input, but may work with a real message.
 
 
 class SubjectRule(models.Model):
-    """Takes subjects from a field of each letter. See `subjects.rules`."""
+    """A rule that extracts subject IDs, such as an order ID, from each matching letter with a JMESPath expression.
+
+    `contents.subjects.rules` loads the rules.
+    """
 
     id = models.BigAutoField(primary_key=True)
     subject_type = models.CharField(
@@ -181,11 +196,11 @@ class SubjectRule(models.Model):
 
 
 class SubjectSettings(models.Model):
-    """One row that tells SQL functions about the settings on which subject rules depend.
+    """A single row through which SQL functions learn about the Django settings that affect subject rules.
 
     Attributes:
-        digest: The hash of SUBJECT_RULES, the masking rules and the decoders.
-        subject_types: The types in SUBJECT_RULES.
+        digest: The hash of the SUBJECT_RULES setting, the masking rules and the payload decoders.
+        subject_types: The subject types that SUBJECT_RULES defines.
     """
 
     id = models.BigAutoField(primary_key=True)
