@@ -52,7 +52,7 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
 
     @cache
     def load_secrets() -> Mapping[UUID, Secrets]:
-        """Read the payloads only if a fingerprint needs their secrets, and then only once."""
+        """Return the secrets in each message's payload. Called only if a fingerprint needs to hide them."""
         message_ids = [message.source_id for message in messages if message.may_have_secrets]
         return load_message_secrets(first.source, message_ids, math.inf)
 
@@ -62,7 +62,7 @@ def move_failed(messages: Sequence[FailedMessage]) -> dict[UUID, UUID]:
         [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
     )
     letter_ids = dict(rows)
-    scan.apply_on_arrival(list(letter_ids.values()))
+    scan.apply_on_arrival(list(letter_ids.values()))  # Adds the subjects that subject rules find.
     # A message that returned to its existing letter is a failed recovery, which a run may be waiting for.
     new_letter_ids = {move["dead_letter_id"] for move in moves}
     if any(str(letter_id) not in new_letter_ids for letter_id in letter_ids.values()):
@@ -76,7 +76,8 @@ class ManualMove(NamedTuple):
     Attributes:
         reason: A `FailureReason` value, or None if it is unknown.
         blocks_stream: Whether the letter blocks its stream. None uses the source's default.
-        is_outcome_unknown: A handler that must not be repeated was interrupted, so the letter needs a warning.
+        is_outcome_unknown: The message's handler must not run twice, and was interrupted. The letter then gets a
+            warning.
     """
 
     message_id: UUID
@@ -91,10 +92,10 @@ def move_manually(
     """Dead-letter messages at an operator's request, even if a drainer has claimed them.
 
     Args:
-        source: The queue table.
-        messages: The messages.
+        source: The name of the queue's table.
+        messages: The messages to remove from that queue.
         error: The operator's explanation. Each message's last stored error is appended.
-        is_held: New letters start with an operator's hold. This does not apply to a letter that exists already.
+        is_held: Put the new letters on hold. This does not apply to a message that already has a letter.
 
     Returns:
         Letter ids by message id. Messages that have already left the queue are omitted.
@@ -167,13 +168,18 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
 
 
 def _get_source_reason(message: FailedMessage) -> str | None:
-    """Return the reason that keeps the default policies from repeating a handler that must run at most once."""
+    """Return the `DeadLetter.source_reason` for a message whose handler must run at most once, and otherwise None.
+
+    The reason keeps the default policies from recovering the letter, which would run the handler again.
+    """
     if message.runs_once and message.reason is FailureReason.LEASE_EXPIRED:
         return SourceReason.TASK_INTERRUPTED  # The outcome is unknown, so the letter also gets a warning.
     if message.runs_once and message.cause is Cause.ATTEMPTS_EXHAUSTED:
         return RUNS_ONCE
     if message.is_retry_forbidden:
-        return RUNS_ONCE  # Alerts must not take this failure for a `Terminal` that the application has raised.
+        # The cause is terminal only because the handler forbids automatic recovery. This reason lets alerts tell the
+        # failure from a `Terminal` that the application has raised.
+        return RUNS_ONCE
     return None
 
 

@@ -1,8 +1,13 @@
-"""Read and lock the pauses of recovery. `recovery/pausing.py` changes them, and `rules/pauses.sql` has the rule.
+"""Read and lock the pauses with which operators stop all recovery, for one source or for every source.
 
-A pause is a row of `queues_pauses`. Its `value` is the `source_table` of the letters that it covers, or "" for all.
-Each user has their own rows, so that one can resume without ending the pause of another.
-Resuming sets `until` and keeps the row, because the time limits of waiting letters start again then.
+`recovery/pausing.py` creates and ends the pauses, and `sql/rules/pauses.sql` reads them for the SQL functions.
+
+A pause is a `SourcePause` row whose `source` is `RECOVERY`. Its `value` is the `source_table` of the letters that it
+covers, or `ALL_SOURCES`. Each user has their own rows, so that one user can resume without ending another user's pause.
+Resuming sets `until` and keeps the row, because the time limits of waiting letters restart at that time.
+
+An advisory lock keeps a letter from being sent while a pause is being saved. Transactions that send letters share the
+lock, and a transaction that changes a pause takes it exclusively.
 """
 
 from datetime import datetime
@@ -18,7 +23,10 @@ from queues.models.controls import RECOVERY
 ALL_SOURCES = ""
 
 recoveries_returned = Signal()
-"""Sent with `letter_ids` in the transaction that returns their messages to a queue after an attempt."""
+"""Sent when the messages of recoveries return to their queue after an attempt, in the same transaction.
+
+The argument `letter_ids` has the IDs of their letters. The receiver withdraws the recoveries that are now paused.
+"""
 
 
 def get_recovery_pauses() -> QuerySet[SourcePause]:
@@ -27,7 +35,7 @@ def get_recovery_pauses() -> QuerySet[SourcePause]:
 
 
 def get_paused_sources() -> AllowedSources:
-    """Return the sources whose recovery is paused. The result is false if there are none."""
+    """Return the sources whose recovery is paused. The result is falsy if there are none."""
     names = frozenset(get_recovery_pauses().values_list("value", flat=True))
     return AllowedSources(None if ALL_SOURCES in names else names)
 
@@ -38,10 +46,16 @@ def get_resume_time(source: str) -> datetime | None:
 
 
 def lock_pauses() -> None:
-    """Wait for the transactions that send letters, and keep others from sending until this transaction ends."""
+    """Take the exclusive lock on the recovery pauses, until the transaction ends.
+
+    This waits for the transactions that are sending letters, and keeps other transactions from sending any.
+    """
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.recovery_pauses'))")
 
 
 def try_share_pauses() -> bool:
-    """Keep the pauses as they are until the transaction ends. Return False if they are changing."""
+    """Try to take the shared lock that keeps the recovery pauses from changing until the transaction ends.
+
+    Returns False, without waiting, if another transaction is changing the pauses.
+    """
     return bool(fetch_value("SELECT pg_try_advisory_xact_lock_shared(hashtext('deadletters.recovery_pauses'))"))

@@ -1,6 +1,12 @@
-"""The lifecycle of a letter: its transitions and those of a run's items, the classes of its warnings, and its limits.
+"""The rules of a letter's lifecycle, written as data.
 
-These tables are rendered into `lifecycle.sql`, which enforces them, and some into `docs/reference/lifecycle.md`.
+- The constants at the top limit automatic recovery.
+- `TRANSITIONS` is the state machine of a letter, and `ITEM_TRANSITIONS` that of a letter's item in a recovery run.
+- `WARNING_RULES` says how each warning restricts the recovery of a letter.
+- `HOLD_DECISIONS` says how each hold by the system is explained to operators.
+
+These values are substituted into the SQL templates in `sql/`, where `rules/lifecycle.sql` enforces the transitions.
+Some tables in `docs/reference/lifecycle.md` are also generated from them.
 """
 
 from collections.abc import Mapping
@@ -20,28 +26,38 @@ GIVEN_UP = RecoveryStatus.PERMANENTLY_FAILED
 REDELIVERED = RecoveryStatus.REDELIVERED
 
 OUTCOME_TIMEOUT = timedelta(hours=1)
-"""How long a message that is due may go without an outcome. A run has its own timeout, which comes first."""
+"""How long to wait for the result of a message that is due, before the wait times out.
+
+For a letter in a recovery run, the run's own timeout takes precedence.
+"""
 MAX_RETRY_DELAY = timedelta(days=31)
-"""How far one report of a retry can postpone that timeout."""
+"""The longest time by which a consumer can postpone that timeout, each time that it reports a retry."""
 MAX_HANDLER_RECOVERIES = 3
-"""The limit for a letter that had no handler. A worker may keep appearing and disappearing."""
+"""How often a letter whose message had no handler is sent automatically.
+
+A limit is needed because a worker with the handler may keep appearing and disappearing.
+"""
 MAX_BUILD_CANARIES = 20
-"""The most letters of one group that the retry after a deploy sends without a success."""
+"""How many letters of a group the retry after a deploy sends as trials. If all of them fail, the retry stops."""
 MAX_DELAY = timedelta(hours=2)
-"""The delay between two automatic sends of a letter doubles up to this, unless the first delay is longer."""
+"""The delay between automatic sends of a letter doubles up to this limit. A longer first delay is not shortened."""
 CANARY_INTERVAL = timedelta(minutes=1)
 """The time between two automatic sends in a group that keeps failing."""
 MAX_WAIT = timedelta(days=1)
-"""How long automation waits for an error to clear before a letter needs attention."""
+"""How long automatic recovery waits for an error to clear. After that, the letter is held and needs attention."""
 RUNS_ONCE = "runs_once"
-"""The `source_reason` of a letter whose handler may run only once. No default policy matches it.
+"""The `source_reason` of a letter whose handler may run only once. No default policy matches such a letter.
 
 Such a handler has one attempt, and is either not atomic or a `django.tasks` function.
 
-Unlike a `SourceReason`, it goes with any `FailureReason`, so that a team's own policy can still select an outage.
+This is not a `SourceReason`, because the letter keeps its own `FailureReason`, whichever that is. A custom policy can
+therefore still match the letter by that reason, for example to recover it after an outage.
 """
 ORDINARY_CAUSES = (Cause.ATTEMPTS_EXHAUSTED, Cause.IMPORTED)
-"""The causes that an automatic policy covers if it names none. The others would fail again, or crash a worker."""
+"""The causes that an automatic policy matches if its `cause` is empty.
+
+A letter with any other cause would fail again, or crash a worker.
+"""
 
 
 class Event(StrEnum):
@@ -65,7 +81,10 @@ class Event(StrEnum):
 
 
 class Transition(NamedTuple):
-    """A change of status. A letter that has a hold becomes Held instead of Open."""
+    """An allowed change of a letter's status: `event` takes the letter from one of `from_statuses` to `to_status`.
+
+    If `to_status` is `OPEN` and the letter has a hold, the letter becomes `HELD` instead.
+    """
 
     event: Event
     from_statuses: tuple[RecoveryStatus, ...]
@@ -114,7 +133,10 @@ TRANSITIONS = (
 
 
 def get_statuses(*events: Event, to: RecoveryStatus | None = None) -> tuple[RecoveryStatus, ...]:
-    """Return the statuses in which any of the events can happen, and leads to the status `to` if that is given."""
+    """Return the statuses that a letter can have when one of `events` happens to it.
+
+    If `to` is given, only the transitions that lead to that status count.
+    """
     statuses: set[RecoveryStatus] = set()
     for transition in TRANSITIONS:
         if transition.event in events and (to is None or transition.to_status == to):
@@ -123,7 +145,7 @@ def get_statuses(*events: Event, to: RecoveryStatus | None = None) -> tuple[Reco
 
 
 class ItemTransition(NamedTuple):
-    """The states from which an item of a run can enter a state."""
+    """An allowed change of a `RecoveryItem`'s state, from one of `from_states` to `to_state`."""
 
     from_states: tuple[ItemState, ...]
     to_state: ItemState
@@ -156,16 +178,28 @@ ITEM_TRANSITIONS = (
 
 
 class WarningClass(StrEnum):
-    """The effect of a warning, strictest first. The strictest class among a letter's warnings decides."""
+    """How much a warning restricts the recovery of its letter.
 
-    WAIT = "wait"  # Blocks automation and runs. An operator can still recover the single letter.
-    MANUAL = "person"  # Blocks automation, and an operator must acknowledge it.
-    REPEAT = "repeat"  # The same, unless the policy also recovers tasks that may have done their work.
+    The members are ordered from strictest to mildest. If a letter has several warnings, the strictest class applies.
+    """
+
+    WAIT = "wait"  # No policy or run sends the letter. An operator can still recover it individually.
+    MANUAL = "person"  # No policy sends the letter. An operator must acknowledge the warning to recover it.
+    REPEAT = "repeat"  # Like `MANUAL`, except that a policy with `PolicyMode.REPEAT` may send the letter.
     NOTICE = "notice"  # Blocks nothing.
 
 
 class WarningRule(NamedTuple):
-    """The class of a warning, and the other class that it has after `OUTCOME_TIMEOUT` or in a source with receipts."""
+    """How one type of warning restricts the recovery of a letter.
+
+    Attributes:
+        warning_class: The class that the warning normally has.
+        meaning: A description of the warning, for the reference documentation.
+        ends_with: A description of the event that removes the warning, if there is one.
+        after_timeout: The class that applies instead once `OUTCOME_TIMEOUT` has passed. None if it does not change.
+        with_receipts: The class that applies instead if the source's consumers confirm the recoveries that they
+            process. None if that makes no difference.
+    """
 
     warning_class: WarningClass
     meaning: str
@@ -217,7 +251,11 @@ HOLD_DECISIONS = {
     HoldReason.NEEDS_BUILD: Decision.REFUSED,
     HoldReason.EXHAUSTED: Decision.EXHAUSTED,
 }
-"""What each of the system's holds asks of an operator."""
+"""Maps the reason for a hold by the system to the `Decision` that tells an operator what to do about the letter."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
-"""The codes of the workers' refusals that a deploy can end, unless an argument would move. Others are `refused`."""
+"""The codes with which a worker refuses a recovery that a later build may be able to run.
+
+The letter is then held with `HoldReason.NEEDS_BUILD`, which a deploy can end. It gets `HoldReason.REFUSED` instead if
+the worker gives another code, or if an operator must choose how to match the task's arguments with its new signature.
+"""

@@ -1,4 +1,4 @@
-"""The recovery schedule, which is a beat entry that an administrator can edit."""
+"""The Celery beat entry that starts automatic recovery. An administrator can change its interval or disable it."""
 
 from deadletters.base.wakeups import SCHEDULER
 from queues.workers.schedule import Entry, get_timetable

@@ -1,7 +1,11 @@
-"""Wrappers for the SQL functions that change a letter's status, look for identical calls and unblock streams.
+"""Python wrappers for the SQL functions that recover, cancel and hold letters, and unblock their streams.
 
-Their locks last until the caller's transaction ends. They do not check permissions or write audit entries. "Locked
-letters" means that the caller must already have locked those rows. `deadletters.recovery` defines the terms.
+The functions do not check permissions or write audit entries, and their locks last until the caller's transaction ends.
+Where a docstring says "locked letters", the caller must already have locked those rows.
+
+Cancelling a recovery has two steps: `Event.CANCEL` marks the letter, and then its message is *withdrawn*, which means
+removed from its queue. If the message can no longer be withdrawn, the cancellation is *too late*. A *call* is a task
+with its arguments, so two letters with identical calls would do the same work.
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,7 +26,7 @@ from queues.db import execute, fetch_all, fetch_value, uuid_array
 MAX_CANCELLED = 10_000
 """The most recoveries that one call of `cancel_recoveries` examines."""
 CANCEL_BATCH_ROWS = 250
-"""Letters per statement."""
+"""How many recoveries `cancel_recoveries` cancels with one SQL statement."""
 
 _HOLDS_AFTER_RESTORE: dict[str | None, HoldReason] = {
     HoldReason.INSPECT: HoldReason.INSPECT,
@@ -48,7 +52,7 @@ class RecoverResult(StrEnum):
     CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
     UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
     NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
-    HAS_WARNINGS = "has_warnings"  # The user has not acknowledged them.
+    HAS_WARNINGS = "has_warnings"  # The user has not acknowledged the letter's warnings.
     SAME_CALL_RUNNING = "same_call_running"  # A run is sending an identical call.
     RECOVERY_PAUSED = "recovery_paused"  # An operator has paused all recovery of the letter's source.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
@@ -57,10 +61,12 @@ class RecoverResult(StrEnum):
 
 @dataclass(frozen=True)
 class Cancellation:
-    """The letters whose recoveries were withdrawn, and those whose messages may already have been sent.
+    """The result of cancelling recoveries. An instance is falsy if no letter was recovering.
 
-    An instance is falsy if no letter was recovering. `has_more` means that more than `MAX_CANCELLED` letters were
-    recovering, so the rest have not been examined.
+    Attributes:
+        withdrawn: The IDs of the letters whose messages were removed from their queues in time.
+        too_late: The IDs of the letters whose messages could not be removed, and so may still run.
+        has_more: More than `MAX_CANCELLED` letters were recovering, and the rest have not been examined.
     """
 
     withdrawn: frozenset[UUID] = frozenset()
@@ -71,7 +77,7 @@ class Cancellation:
         return bool(self.withdrawn or self.too_late)
 
     def __or__(self, other: "Cancellation") -> "Cancellation":
-        """Combine two results. A letter that either has withdrawn no longer counts as too late."""
+        """Combine two results. A letter that is withdrawn in either result does not count as too late."""
         withdrawn = self.withdrawn | other.withdrawn
         return Cancellation(withdrawn, (self.too_late | other.too_late) - withdrawn, self.has_more or other.has_more)
 
@@ -79,7 +85,7 @@ class Cancellation:
         return Cancellation(self.withdrawn & {dead_letter_id}, self.too_late & {dead_letter_id})
 
     def as_json(self) -> dict[str, int]:
-        """Return the counts for an audit entry or a command's output, or nothing if no letter was recovering."""
+        """Return the counts for an audit entry or a command's output, or {} if no letter was recovering."""
         counts: dict[str, int] = {}
         if self:
             counts = {"withdrawn": len(self.withdrawn), "too_late": len(self.too_late)}
@@ -106,19 +112,29 @@ class Cancellation:
 
 
 def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: HoldReason | None = None) -> list[UUID]:
-    """Apply an event to locked letters, and return the ids of the letters whose status allowed it."""
+    """Change the status of letters as `rules.TRANSITIONS` defines for `event`. The caller must have locked them.
+
+    Returns:
+        The IDs of the letters whose status allowed the event.
+    """
     reason = None if hold_reason is None else str(hold_reason)
     arguments = [uuid_array(list(dead_letter_ids)), str(event), reason]
     return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
 
 
 def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False) -> Cancellation:
-    """Lock the recovering letters, and withdraw each recovery that is still in its queue. See `withdraw.sql`.
+    """Cancel the recoveries of `letters`, and remove their messages from the queues where that is still possible.
 
-    With `skip_locked`, a letter that another transaction has locked is left as it is, and counts as too late.
+    Locks the letters. The SQL is in `withdraw.sql`.
+
+    Args:
+        letters: The letters. Those that are not recovering are ignored, and at most `MAX_CANCELLED` are examined.
+        skip_locked: Do not wait for a letter that another transaction has locked. Such a letter is left unchanged, and
+            is reported in `Cancellation.too_late`.
     """
     recovering = letters.filter(recovery_status=RECOVERING)
-    # Letters that an earlier call was too late for sort last, so that repeating the call reaches new letters.
+    # A letter stays recovering if its cancellation came too late. Sort such letters last, so that calling this function
+    # again reaches new letters. The test for NULL makes the expression False instead of NULL without a `last_event`.
     is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)
     ordered = recovering.alias(is_cancelled=is_cancelled).order_by("is_cancelled")
     candidate_ids = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
@@ -140,6 +156,7 @@ def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
     letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
     cancellation = cancel_recoveries(letters)
     apply_event(cancellation.too_late, Event.CANCEL, HoldReason.RESTORED)
+    # Group the letters by their current hold reason, which determines their new one.
     sql = """
         SELECT r.hold_reason, array_agg(id) AS ids
           FROM unnest(%s::uuid[]) AS id, deadletters_get_restriction(id, now()) r GROUP BY 1
@@ -150,7 +167,11 @@ def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
 
 
 def withdraw_cancelled(dead_letter_ids: Sequence[UUID]) -> frozenset[UUID]:
-    """Withdraw the cancelled recoveries of locked letters whose messages are in their queues. Return the ids."""
+    """Remove the messages of cancelled recoveries from their queues. The caller must have locked the letters.
+
+    Returns:
+        The IDs of the letters whose messages were still queued, and have been removed.
+    """
     withdrawn = fetch_value("SELECT deadletters_withdraw_cancelled(%s::uuid[])", [uuid_array(dead_letter_ids)])
     if withdrawn:
         wake_dispatcher()
@@ -164,20 +185,31 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
 
 
 def ignore_etas(dead_letter_ids: Sequence[UUID]) -> int:
-    """Make the recoveries of locked letters due now if they wait for their task's ETA. Return their number."""
+    """Make queued recoveries due now, instead of at their task's ETA. The caller must have locked the letters.
+
+    Returns:
+        The number of recoveries that were waiting for an ETA.
+    """
     return int(fetch_value("SELECT deadletters_ignore_etas(%s::uuid[])", [uuid_array(dead_letter_ids)]))
 
 
 def lock_calls() -> bool:
-    """Try to take the advisory lock for sending calls. Return False if another transaction holds it.
+    """Try to take the advisory lock that keeps identical calls (the same task and arguments) from being sent at once.
 
-    Without this lock, two transactions could each find that a call is not in flight, and both send it.
+    Without this lock, two transactions could each find that a call is not running, and both send it.
+
+    Returns:
+        False, without waiting, if another transaction holds the lock.
     """
     return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))
 
 
 def is_call_in_run(dead_letter_id: UUID) -> bool:
-    """Return True if a run has sent a call that is identical to a letter's, or may be sending it at this moment."""
+    """Return True if a recovery run is sending another letter with the same task and arguments as this letter.
+
+    This covers a letter that was sent and has no outcome yet, and one that a concurrent transaction may be about to
+    send.
+    """
     sql = "SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l WHERE l.dead_letter_id = %s"
     call_id = fetch_value(sql, [dead_letter_id])
     if not call_id:
@@ -189,7 +221,10 @@ def is_call_in_run(dead_letter_id: UUID) -> bool:
 
 
 def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:
-    """Remove the blocks of locked letters on their streams. See `triage.sql`."""
+    """Let the streams that these letters block continue with their later messages.
+
+    The caller must have locked the letters. The SQL is in `triage.sql`.
+    """
     # The function locks each letter's stream. A consistent order prevents deadlocks.
     execute(
         "SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l"

@@ -1,1 +1,11 @@
-"""Recovery policies: which dead letters are recovered automatically, when and how often. Start with `decisions`."""
+"""Recovery policies: which dead letters are recovered automatically, when and how often.
+
+Start with `decisions`, which asks the database what happens next to a letter. When a policy changes, `simulate`
+previews the effect and `apply` updates the existing letters. Both find the letters with `queries`. `defaults` has the
+policies of a new database.
+
+Terms:
+
+- A policy's *selectors* are the fields by which it matches letters, such as the source and the message type.
+- A policy's *scope* (`queries.PolicyScope`) is the subset of its selectors that a scan uses to find candidate letters.
+"""

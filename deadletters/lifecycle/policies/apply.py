@@ -1,7 +1,9 @@
-"""Apply a changed policy or group hold to existing letters.
+"""Apply a changed policy, or a changed hold of a group, to existing letters.
 
-The transaction that makes the change also creates a `PolicyUpdateJob`. The job stores a cursor, so any worker can
-continue it.
+Each letter stores its own status and the time of its next recovery, so a change can affect too many rows for one
+transaction. The transaction that makes the change therefore calls an `enqueue_*` function, which creates a
+`PolicyUpdateJob` and cancels the queued recoveries that the change forbids. The scheduler later calls
+`process_updates`, which works through the jobs in batches. A job stores a cursor, so any worker can continue it.
 """
 
 import time
@@ -24,25 +26,37 @@ from queues.db import execute, fetch_value
 BATCH_ROWS = 1_000
 """Letters per transaction."""
 NEW_LETTER_WINDOW = timedelta(minutes=15)
-"""How far back to search held groups for letters that missed the hold, because both were committed at once."""
+"""How far back to search for new letters that lack the hold of their group.
+
+A letter misses the hold if the letter and the hold are saved by concurrent transactions.
+"""
 MAX_HELD_GROUPS = 1_000
+"""The most groups that this search covers."""
 
 
 def lock_policies() -> None:
-    """Wait for automatic sends and other changes of policies, and keep them off until the transaction ends."""
+    """Take the exclusive lock on the recovery policies, until the transaction ends.
+
+    This waits for the transactions that are sending letters automatically or changing a policy, and blocks new ones.
+    """
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters.policies'))")
 
 
 def try_share_policies() -> bool:
-    """Keep the policies and the schedule as they are, until the transaction ends. Return False if they are changing."""
+    """Try to take the shared lock that keeps the policies and the recovery schedule from changing.
+
+    The lock lasts until the transaction ends. Returns False, without waiting, if another transaction is changing them.
+    """
     return bool(fetch_value("SELECT pg_try_advisory_xact_lock_shared(hashtext('deadletters.policies'))"))
 
 
 def enqueue_policy_update(*scopes: PolicyScope) -> Cancellation:
-    """Create jobs for the open letters of changed policies. Call this in the transaction that has saved the change.
+    """Create the jobs that apply changed policies to the open letters in `scopes`.
+
+    Call this in the transaction that has saved the change.
 
     Returns:
-        The recoveries that the change has cancelled.
+        The queued recoveries that were cancelled because the policies no longer allow them.
     """
     lock_policies()
     PolicyUpdateJob.objects.bulk_create(PolicyUpdateJob(**scope._asdict()) for scope in scopes)
@@ -51,10 +65,12 @@ def enqueue_policy_update(*scopes: PolicyScope) -> Cancellation:
 
 
 def enqueue_group_update(group_id: UUID) -> Cancellation:
-    """Create a job for a group's letters and run its first batch. Call this in the transaction of the change.
+    """Create the job that applies a group's new or lifted hold to its letters, and process the first batch.
+
+    Call this in the transaction that has changed the group.
 
     Returns:
-        The recoveries that the group's hold has cancelled at once. The scheduler cancels any others.
+        The recoveries that were cancelled at once. The scheduler cancels any others later.
     """
     cancellation = _cancel_held_recoveries(group_id) | cancel_unwanted_recoveries()
     _process_batch(PolicyUpdateJob.objects.create(group_id=group_id))
@@ -64,9 +80,17 @@ def enqueue_group_update(group_id: UUID) -> Cancellation:
 
 @transaction.atomic
 def cancel_unwanted_recoveries(*, is_schedule_enabled: bool = True) -> Cancellation:
-    """Cancel the recoveries that automation has queued and would no longer send. Skips locked letters."""
+    """Cancel the queued automatic recoveries that are no longer allowed, for example after a policy has changed.
+
+    Letters that another transaction has locked are skipped.
+
+    Args:
+        is_schedule_enabled: False if automatic recovery has been switched off, which cancels all automatic recoveries.
+    """
     cancellation = Cancellation()
-    for _ in range(2):  # The second pass takes those that would now overtake a withdrawn letter of their stream.
+    # After the first pass, later recoveries in the same stream would overtake the cancelled letters. The second pass
+    # cancels those recoveries too.
+    for _ in range(2):
         letter_ids = fetch_value("SELECT deadletters_find_unwanted(%s)", [is_schedule_enabled])
         if not letter_ids:
             break
@@ -75,7 +99,14 @@ def cancel_unwanted_recoveries(*, is_schedule_enabled: bool = True) -> Cancellat
 
 
 def process_updates(*, seconds: float) -> bool:
-    """Catch up with what a change has missed, then work on the pending jobs. Return True if `seconds` passed first."""
+    """Work on the pending `PolicyUpdateJob` rows for about `seconds`.
+
+    This first cancels the queued recoveries that are no longer allowed, and holds the new letters that have missed
+    their group's hold.
+
+    Returns:
+        True if the time ran out, so that work may remain.
+    """
     deadline = time.monotonic() + seconds
     cancel_unwanted_recoveries()
     while _apply_to_unlocked(
@@ -88,7 +119,7 @@ def process_updates(*, seconds: float) -> bool:
     jobs = PolicyUpdateJob.objects.select_for_update(skip_locked=True).order_by(
         F("group_id").asc(nulls_last=True), "id"
     )
-    deferred_job_ids: set[int] = set()
+    deferred_job_ids: set[int] = set()  # Jobs that have met locked letters, and must wait for the next call.
     while True:
         with transaction.atomic():
             job = jobs.exclude(pk__in=deferred_job_ids).first()
@@ -103,12 +134,13 @@ def process_updates(*, seconds: float) -> bool:
 
 
 def _cancel_held_recoveries(group_id: UUID) -> Cancellation:
+    """Cancel the recoveries that started before the group was held, except those that are already cancelled."""
     letters = queries.select_held_recoveries(group_id).exclude(last_event=Event.CANCEL)
     return cancel_recoveries(letters, skip_locked=True)
 
 
 def _process_batch(job: PolicyUpdateJob) -> bool:
-    """Process a job's next batch. Return False if some of its letters were locked."""
+    """Update a job's next batch of letters, or delete the job if it is done. Return False if a letter was locked."""
     if job.group_id:
         # If the group has been released, first release the letters that still carry its hold.
         still_held_ids = queries.find_stale_group_holds(job.group_id, BATCH_ROWS)
@@ -132,6 +164,7 @@ def _process_batch(job: PolicyUpdateJob) -> bool:
 
 @transaction.atomic
 def _apply_to_unlocked(ids: Sequence[UUID]) -> int:
+    """Apply the policies to the letters that no other transaction has locked, and return how many those were."""
     unlocked = DeadLetter.objects.filter(pk__in=ids).select_for_update(skip_locked=True)
     unlocked_ids = list(unlocked.values_list("pk", flat=True))
     apply_policies(unlocked_ids)

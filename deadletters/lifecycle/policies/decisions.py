@@ -1,4 +1,11 @@
-"""Call the rules of automatic recovery, which are in `decide.sql`."""
+"""Find out what happens next to a letter: whether it is recovered automatically, when, and if not, why not.
+
+The rules are SQL functions in `decide.sql` and `policies.sql`, which this module calls. `decide` only reads the
+decisions, and `apply_policies` saves their effects on the letters.
+
+The scheduler does not send a due letter itself. It adds the letter to a *policy's run*, which is shared by the letters
+of one group and source. That run's *gate* keeps the letters waiting until a trial letter has succeeded.
+"""
 
 import json
 from collections.abc import Iterable, Sequence
@@ -33,20 +40,22 @@ _AFFECTED_BY_SCHEDULE = (
 
 
 class LetterDecision(NamedTuple):
-    """The decision for one letter.
+    """What one letter is waiting for, and when and under which policy it will be recovered.
 
     Attributes:
         decision: Why the letter waits.
-        kind: Who ends the wait.
+        kind: Whether an operator needs to act.
         may_send: The run `run_id` may send the letter when its turn comes.
+        hold_reason: The `HoldReason` if the system holds the letter, and otherwise None.
         waits_until: When the wait ends by itself, if that is known.
         run_id: The run that will send the letter, if there is one yet.
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
         policy_id: The policy that applies, even if it is manual, or None.
         max_recoveries: How often automation may send the letter, or None if only an operator or a deploy sends it.
         sends_left: How many of `max_recoveries` remain.
-        is_near_max_wait: The letter has been due for `MAX_WAIT`, or will have been after a delay of `MAX_DELAY`.
-            This only explains a decision. `is_out_of_time` in `decide.sql` is the rule that holds the letter.
+        is_near_max_wait: The letter has been due for so long that it has reached `MAX_WAIT`, or will within
+            `MAX_DELAY`. This is used only in explanations. `is_out_of_time` in `decide.sql` is the rule that holds the
+            letter.
         deploy_retry: Whether the deploy of another build sends the letter, even if it has no sends left.
     """
 
@@ -80,18 +89,21 @@ class LetterDecision(NamedTuple):
 
     @property
     def is_recovery_scheduled(self) -> bool:
-        """True if a recovery is under way, or the letter's policy is going to send one, even if only after a pause."""
+        """True if a recovery is under way, or if the letter's policy will send it, possibly after a pause has ended."""
         if self.decision in (Decision.QUEUED, Decision.SENT, Decision.RETRYING):
             return True
         return bool(self.sends_left) and self.next_recovery_at is not None
 
     def is_due(self, now: datetime) -> bool:
-        """Return True if the letter's delay has passed, and it has yet to join its policy's run."""
+        """Return True if the letter's retry delay has passed, so that the scheduler should add it to a recovery run."""
         return self.decision in _SENT_BY_GATE and self.next_recovery_at is not None and self.next_recovery_at <= now
 
 
 def choose_policies(failures: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]) -> list[int | None]:
-    """Return the ID of each failure's policy, or None. The policies need IDs and positions, but need not be saved."""
+    """Return the ID of the policy that applies to each failure, in order, with None where no policy applies.
+
+    `policies` is used instead of the stored policies. They need not be saved, but each must have an ID and a position.
+    """
     sql = """
         SELECT p.policy_id
           FROM jsonb_array_elements(%s) WITH ORDINALITY AS failure(facts, number),
@@ -106,12 +118,12 @@ def choose_policies(failures: Sequence[LetterFacts], policies: Sequence[Recovery
 def decide(
     ids: Sequence[UUID], *, now: datetime, reschedule: bool = False, policies: Iterable[RecoveryPolicy] | None = None
 ) -> dict[UUID, LetterDecision]:
-    """Return the decisions for letters, without changing or locking them.
+    """Return what happens next to each letter, by letter ID, without changing or locking the letters.
 
     Letters that are recovered or unconfirmed, or do not exist, are omitted.
 
     Args:
-        ids: The letters.
+        ids: The IDs of the letters.
         now: The time at which mutes and delays are checked.
         reschedule: Compute the end of each delay again, instead of trusting `next_recovery_at`.
         policies: Policies, which need not be saved, to use instead of the stored ones. The schedule then counts as
@@ -170,7 +182,14 @@ def serialize_policies(policies: Iterable[RecoveryPolicy]) -> str:
 
 
 def apply_policies(ids: Sequence[UUID], *, reschedule: bool = True) -> None:
-    """Save the decisions for letters, and lock the letters until the transaction ends. See `decide`."""
+    """Update the status, hold and `next_recovery_at` of letters to match the current policies and group holds.
+
+    The letters stay locked until the transaction ends.
+
+    Args:
+        ids: The IDs of the letters.
+        reschedule: Compute the end of each delay again, instead of trusting `next_recovery_at`.
+    """
     locked_ids = list(DeadLetter.objects.filter(pk__in=ids).locked().values_list("pk", flat=True))
     if locked_ids:
         sql = "SELECT deadletters_apply_policies(%s::uuid[], %s, %s)"

@@ -1,6 +1,7 @@
 """The recovery policies of a new database. Administrators can edit them.
 
-They cover only the exhausted attempts of the built-in queues. A letter that no policy matches needs attention.
+They match only messages of the built-in queues that have used all their attempts. A letter that no policy matches needs
+attention. Fields that are not set here keep the defaults of `RecoveryPolicy`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,7 +12,8 @@ from queues.core.outcomes import Cause, FailureReason
 
 _POLICIES: Sequence[Mapping[str, Any]] = (
     {"name": "throttled", "failure_reason": FailureReason.THROTTLED},
-    # Unlike a throttled or refused request, this one may have taken effect.
+    # Unlike a throttled or refused request, a request that failed in transit may have taken effect. It gets
+    # fewer recoveries for that reason.
     {
         "name": "transport failed",
         "failure_reason": FailureReason.TRANSPORT_EXCEPTION,
@@ -19,7 +21,7 @@ _POLICIES: Sequence[Mapping[str, Any]] = (
         "first_delay_seconds": 15 * 60,
     },
     {"name": "transport not ready", "failure_reason": FailureReason.TRANSPORT_NOT_READY},
-    # Waiting does not fix a bug, but another build may.
+    # Waiting does not fix a bug, but a new build may. So these letters are retried only after a deploy.
     {"name": "any other reason", "mode": PolicyMode.MANUAL},
 )
 

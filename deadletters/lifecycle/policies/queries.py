@@ -1,4 +1,9 @@
-"""Find the letters that a policy or a group hold applies to, in bounded batches, newest first."""
+"""Find the letters that a change to a policy or to a group's hold may affect.
+
+There can be very many, so the `scan_*` functions return them in batches, newest first, using keyset pagination. Their
+queries return every row that they read, with a column `is_match`, instead of filtering in the WHERE clause. This limits
+the work for each batch, and lets the cursor advance even if no row matches.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,11 +29,14 @@ ScanCursor = tuple[datetime, UUID]
 """The `dead_lettered_at` and id of the last letter scanned."""
 
 SCAN_FACTOR = 10
-"""Rows scanned per row requested. The conditions are not fully indexed, so the scan needs its own limit."""
+"""A batch reads at most this many rows for each letter requested, because not all conditions are indexed."""
 
 
 class PolicyScope(NamedTuple):
-    """The fields of a `RecoveryPolicy` that narrow a scan for its letters. An empty value matches every letter."""
+    """The fields of a `RecoveryPolicy` that are used to find the letters which the policy may match.
+
+    An empty value matches every letter.
+    """
 
     source: str = ""
     message_type: str = ""
@@ -37,14 +45,21 @@ class PolicyScope(NamedTuple):
 
     @classmethod
     def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> "PolicyScope":
-        if isinstance(row, RecoveryPolicy) and row.mode == PolicyMode.REPEAT:  # It also matches lost workers.
+        """Return the scope of a policy, or the scope that is stored in an update job."""
+        if isinstance(row, RecoveryPolicy) and row.mode == PolicyMode.REPEAT:
+            # Such a policy also matches tasks whose worker was lost, whichever error it selects. So widen the scope.
             return cls(row.source, row.message_type)
         return cls(row.source, row.message_type, row.cause or "", row.failure_reason)
 
 
 @dataclass(frozen=True, kw_only=True)
 class LetterBatch:
-    """The matches in one part of a scan, possibly none. `cursor` is None if nothing was left to scan."""
+    """One batch of a scan for letters.
+
+    Attributes:
+        ids: The IDs of the matching letters. This can be empty even though the scan has not finished.
+        cursor: The position after which the next batch starts, or None if nothing was left to scan.
+    """
 
     ids: Sequence[UUID]
     cursor: ScanCursor | None
@@ -52,6 +67,8 @@ class LetterBatch:
 
 _UNRESOLVED = f"{RecoveryStatus.PENDING}, {RecoveryStatus.RECOVERING}, {RecoveryStatus.HELD}"
 
+# A letter with linked tasks (such as the next steps of a Celery chain) matches any message type, because its recovery
+# also depends on the policies of those tasks.
 _BY_SCOPE_SQL = f"""
 SELECT dead_lettered_at, dead_letter_id,
        (%(cause)s = '' OR %(cause)s IN (cause, deadletters_get_cause(cause, failure_reason, source_reason)))
@@ -64,6 +81,7 @@ SELECT dead_lettered_at, dead_letter_id,
  ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s
 """  # noqa: S608 - built from constants
 
+# A group can have several fingerprints. Read the newest letters of each from the index, then merge the results.
 _BY_GROUP_SQL = f"""
 SELECT l.* FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
@@ -76,6 +94,7 @@ SELECT l.* FROM deadletters_group_fingerprints f
  ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(scan_limit)s
 """  # noqa: S608 - built from constants
 
+# Finds the recent letters that have no hold, although the hold of their group covers them.
 _NEW_IN_HELD_GROUPS_SQL = f"""
 SELECT l.dead_letter_id
   FROM (SELECT group_id FROM deadletters_failure_groups
@@ -94,17 +113,18 @@ SELECT l.dead_letter_id
 
 
 def scan_by_scope(scope: PolicyScope, *, after: ScanCursor | None, limit: int) -> LetterBatch:
-    """Return the next open letters in a policy's scope."""
+    """Return the next batch of up to `limit` open letters in `scope`. Pass `after=None` for the first batch."""
     return _scan(_BY_SCOPE_SQL, scope._asdict(), after, limit)
 
 
 def scan_by_group(group_id: UUID, *, after: ScanCursor | None, limit: int) -> LetterBatch:
-    """Return the group's next letters that are neither recovered nor given up."""
+    """Return the next batch of up to `limit` letters of a group that are open, recovering or held."""
     return _scan(_BY_GROUP_SQL, {"group": group_id}, after, limit)
 
 
 def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int) -> LetterBatch:
-    cursor_time, cursor_id = after or ("infinity", UUID(int=0))
+    """Run a scan query from the cursor `after`, and return up to `limit` matching letters with the new cursor."""
+    cursor_time, cursor_id = after or ("infinity", UUID(int=0))  # "infinity" starts at the newest letter.
     rows = fetch_all(
         sql, {**params, "cursor_time": cursor_time, "cursor_id": cursor_id, "scan_limit": limit * SCAN_FACTOR}
     )
@@ -120,7 +140,10 @@ def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int
 
 
 def select_held_recoveries(group_id: UUID) -> DeadLetterQuerySet:
-    """Return the letters whose recovery started before their group's hold. Later ones are an operator's choice."""
+    """Return the recovering letters of a held group whose recoveries the hold should cancel.
+
+    These are the recoveries that started before the hold. A later recovery is an operator's deliberate choice.
+    """
     group = FailureGroup.objects.filter(pk=group_id, held_at__isnull=False).first()
     if group is None:
         return DeadLetter.objects.none()

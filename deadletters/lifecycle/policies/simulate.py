@@ -1,4 +1,8 @@
-"""Preview the effect of a policy change on existing letters."""
+"""Preview the effect of a policy change on existing letters.
+
+`simulate` scans the open letters that the changed policy may match. It asks the database for each letter's decision
+twice, with the old and the new list of policies, and counts the differences in a `Simulation`.
+"""
 
 import time
 from collections import Counter
@@ -20,13 +24,14 @@ from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
+"""The time limit of a simulation."""
 BATCH_ROWS = 500
-"""A batch must fit into `SIMULATE_SECONDS` even with hundreds of policies, or nothing is counted."""
+"""Letters per batch. A batch must finish in `SIMULATE_SECONDS` even with hundreds of policies, to be counted."""
 MAX_COUNTED = 10_000
 """A simulation stops after finding this many affected letters."""
 SAMPLE_SIZE = 3
 SENDING = (Decision.SCHEDULED, Decision.STREAM_BLOCKED, Decision.DUPLICATE)
-"""The decisions with which a letter's policy sends it, or an identical call, in due course."""
+"""The decisions which mean that a policy will send the letter, or another letter with an identical call."""
 
 
 class Effect(StrEnum):
@@ -41,7 +46,7 @@ class Effect(StrEnum):
 
 
 Decisions = Mapping[UUID, tuple[LetterDecision, LetterDecision]]
-"""The decisions for letters before and after a change."""
+"""Maps a letter's ID to its decisions before and after a change."""
 
 _EFFECT_BY_DECISION = {
     Decision.AWAITS_HANDLER: Effect.AWAITS_HANDLER,
@@ -53,7 +58,7 @@ _EFFECT_BY_DECISION = {
     Decision.AWAITS_GROUP: Effect.UNPARSED,
     Decision.EXHAUSTED: Effect.HELD,
 }
-"""The other decisions that a policy change can lead to all mean that the letter waits."""
+"""The effect that each decision stands for. `_get_effect` maps any other decision to `DUE` or `LATER`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,7 +71,10 @@ class PolicyChange:
     def get_policy_sets(
         self, policies: Sequence[RecoveryPolicy]
     ) -> tuple[Sequence[RecoveryPolicy], Sequence[RecoveryPolicy]]:
-        """Return all policies before and after the change. `policies` may be from either side of it."""
+        """Return the complete lists of policies as they are before and after the change.
+
+        `policies` is the current list. It makes no difference whether the change has already been applied to that list.
+        """
         changed_ids = {policy.pk for policy in (self.before, self.after) if policy}
         unchanged = [policy for policy in policies if policy.pk not in changed_ids]
         policies_before = [*unchanged, self.before] if self.before else [*unchanged]
@@ -74,7 +82,10 @@ class PolicyChange:
         return policies_before, policies_after
 
     def get_scopes(self) -> Sequence[PolicyScope]:
-        """Return the policy's scopes before and after the change, which may overlap. A rename affects none."""
+        """Return the scopes in which to look for affected letters: those of the old and of the new policy.
+
+        The two scopes may overlap. The result is empty if nothing but the policy's name or position has changed.
+        """
         ignored_fields = ["name", "position"]
         fields_before = model_to_dict(self.before, exclude=ignored_fields) if self.before else None
         fields_after = model_to_dict(self.after, exclude=ignored_fields) if self.after else None
@@ -86,11 +97,18 @@ class PolicyChange:
 
 @dataclass(kw_only=True)
 class Simulation:
-    """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked.
+    """The predicted effect of a policy change on the open letters.
 
-    `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
-    `automated` counts the letters that needed attention, and are then recovered. `automated_by_others` counts those of
-    them to which another policy applies. `samples` are some letters that the changed policy sends.
+    Attributes:
+        decisions: Counts the letters that the changed policy will apply to, by their new decision. This includes the
+            letters for which nothing changes.
+        letter_ids: The IDs of the affected letters, by effect.
+        samples: The IDs of a few letters that the changed policy will send.
+        automated: The number of letters that need an operator now, and will be recovered automatically after the
+            change.
+        automated_by_others: How many of the `automated` letters are sent by a policy other than the changed one.
+        scanned: The number of letters that were checked.
+        is_complete: False if the simulation stopped early, and so checked only the newest letters.
     """
 
     decisions: Counter[Decision] = field(default_factory=Counter)
@@ -131,9 +149,16 @@ class Simulation:
 
 
 def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = None) -> Simulation:
-    """Compute the effect of a change without saving anything. Returns a partial result after `SIMULATE_SECONDS`.
+    """Predict the effect of a policy change on the open letters, without saving anything.
 
-    `policies` replaces the stored list, whose positions may have no room for a new policy.
+    Args:
+        change: The change, which may or may not have been saved.
+        policies: The list of policies to use instead of the stored list. A caller that previews a new policy can pass a
+            renumbered list, because the stored positions may have no gap for the new policy.
+
+    Returns:
+        The counts. They are incomplete if the simulation has reached `SIMULATE_SECONDS` or `MAX_COUNTED`, or if a query
+            has failed.
     """
     deadline = time.monotonic() + SIMULATE_SECONDS
     before, after = change.get_policy_sets(policies or list(RecoveryPolicy.objects.all()))
@@ -155,7 +180,7 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
             if remaining <= 0 or sum(simulation.counts.values()) >= MAX_COUNTED:
                 return simulation
             batch = load_section("policy simulation", partial(load_batch, scope, cursor), seconds=remaining)
-            if batch.value is None:
+            if batch.value is None:  # A query has timed out or failed.
                 return simulation
             decisions, cursor = batch.value
             if cursor is None:
@@ -168,13 +193,21 @@ def simulate(change: PolicyChange, policies: Sequence[RecoveryPolicy] | None = N
 
 
 def _choose_letters(ids: Sequence[UUID], scope: PolicyScope, seen: set[UUID]) -> list[UUID]:
-    """Return the scanned letters that may be counted, and that an overlapping scope has not counted already."""
+    """Return the letters of a batch that the simulation should count.
+
+    Letters in `seen` have been counted already, because two scopes can overlap. If the scope selects a message type,
+    letters whose type is masked are left out too; see `exclude_masked_types`.
+    """
     unseen = [letter_id for letter_id in ids if letter_id not in seen]
     return exclude_masked_types(unseen) if scope.message_type else unseen
 
 
 def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
-    """Leave out letters whose type or linked task is masked. A count must not show whether it matches a pattern."""
+    """Return the IDs of the letters whose message type and linked task names contain no masked secret.
+
+    If the other letters were counted in a preview, a user could guess a secret by trying patterns and watching the
+    count.
+    """
     rows = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
     unmasked_ids: list[UUID] = []
     for letter_id, message_type, linked_tasks in rows:
@@ -186,7 +219,10 @@ def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
 
 
 def apply_change(change: PolicyChange) -> Cancellation:
-    """Create the jobs that update existing letters. Call this in the transaction that saves the change."""
+    """Create the jobs that apply a policy change to existing letters, and return the recoveries that it cancels.
+
+    Call this in the transaction that saves the change.
+    """
     return apply.enqueue_policy_update(*change.get_scopes())
 
 
@@ -197,7 +233,11 @@ def _get_effect(row: LetterDecision) -> Effect:
 
 
 def get_outlook(row: LetterDecision) -> Decision:
-    """Return a decision, but count a wait for another delivery as scheduled if a retry follows it."""
+    """Return a letter's decision for the purposes of a preview.
+
+    `IN_FLIGHT` means that the task may still be running elsewhere. If a policy will send the letter once that wait has
+    ended, the letter counts as `SCHEDULED` instead. Every other decision is returned unchanged.
+    """
     if row.decision is Decision.IN_FLIGHT and row.next_recovery_at:
         return Decision.SCHEDULED
     return row.decision
