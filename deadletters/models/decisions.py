@@ -15,10 +15,10 @@ class DecisionKind(models.TextChoices):
     """A broad category of `Decision`, which says whether an operator needs to act on a letter.
 
     Attributes:
-        AUTOMATIC: The letter will be recovered without further action, even if an operator started the recovery.
+        AUTOMATIC: The recovery proceeds without further action. This includes a recovery that an operator has started.
         NEEDS_ATTENTION: The letter waits until an operator acts.
-        SUSPENDED: An operator has deliberately postponed the letter, by holding it or its group, muting its group, or
-            pausing its run.
+        SUSPENDED: An operator has deliberately postponed the letter, by holding it or its group, or by pausing its run.
+            A letter that would need attention is also suspended while its group is muted.
         CLOSED: The letter has been given up.
     """
 

@@ -84,7 +84,7 @@ class LetterDecision(NamedTuple):
 
     @property
     def is_requested(self) -> bool:
-        """True if an operator has chosen "Retry now", and the scheduler has yet to start the run."""
+        """True if an operator has set `Disposition.RETRY_NOW`, and the scheduler has yet to start the run."""
         return self.decision is Decision.IN_RUN and self.run_id is None
 
     @property
