@@ -182,10 +182,13 @@ def _mark_deployed(current: QuerySet[Generation]) -> None:
 def _retry_by_policy(build: str, source: str) -> int:
     """Start the retries that policies ask for on a deployed build, and return their number."""
     generations = Generation.objects.filter(build=build, source=source)
-    policies = RecoveryPolicy.objects.filter(retries_after_deploy=True, **({"source": source} if source else {}))
+    policies = RecoveryPolicy.objects.filter(retries_after_deploy=True)
+    if source:
+        policies = policies.filter(source=source)
     if not policies.exists() or generations.filter(next_scan_at__gt=Now()).exists():
         return 0
-    started, began_at = 0, time.monotonic()
+    started = 0
+    began_at = time.monotonic()
     cursor: UUID | None = None
     while True:
         with transaction.atomic():
@@ -193,7 +196,8 @@ def _retry_by_policy(build: str, source: str) -> int:
             started += _start_build_retries(group_ids, build, source)
         if cursor is None:
             break
-    if (seconds := time.monotonic() - began_at) > SLOW_SCAN_SECONDS:
+    seconds = time.monotonic() - began_at
+    if seconds > SLOW_SCAN_SECONDS:
         generations.update(next_scan_at=Now() + timedelta(seconds=seconds * SLOW_SCAN_PAUSE))
     if started:
         log.info("build_retries_started", source=source, build=build, runs=started)

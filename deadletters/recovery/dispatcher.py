@@ -134,7 +134,8 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     if run.state == RunState.PREPARING:
         take_snapshot(run)
         return True
-    if not (plan := _load_plan_or_stop(run)):
+    plan = _load_plan_or_stop(run)
+    if not plan:
         return True  # The plan is invalid, so the run now has a stop reason. The next step ends it.
     if run.state == RunState.READY:
         _start(run, plan)

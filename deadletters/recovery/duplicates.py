@@ -76,7 +76,7 @@ SELECT item_id, dead_letter_id, newest::uuid
  LIMIT %s
 """
 
-_DECIDE_SQL = f"""
+_SET_REASON_SQL = f"""
 UPDATE deadletters_recovery_items i
    SET reason = coalesce((
        SELECT CASE WHEN r.rejection = 'held' THEN 'held'
@@ -120,24 +120,25 @@ def close_older(run: RecoveryRun) -> CloseResult:
 
     letters = DeadLetter.objects.filter(pk__in={*newest_ids, *newest_ids.values()})
     parameters = dict(letters.values_list("pk", PARAMETERS))
-    different = {
+    differing_item_ids = {
         item_id
         for item_id, letter_id, newest_id in rows
         if not _have_same_names(parameters.get(letter_id, ""), parameters.get(newest_id, ""))
     }
-    run.items.filter(pk__in=different).update(reason=ItemReason.DUPLICATE_DIFFERS)
+    run.items.filter(pk__in=differing_item_ids).update(reason=ItemReason.DUPLICATE_DIFFERS)
 
-    closed: defaultdict[UUID, list[UUID]] = defaultdict(list)
+    letters_by_newest_id: defaultdict[UUID, list[UUID]] = defaultdict(list)
     entries = []
-    params = {"items": list(set(item_ids) - different), "include_held": False, "confirmed_at": run.confirmed_at}
+    identical_item_ids = list(set(item_ids) - differing_item_ids)
+    params = {"items": identical_item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
     if run.is_build_retry:  # Its letters had no hold but that of their limit when it selected them.
         params |= {"include_held": True, "confirmed_at": run.created_at}
-    for letter_id, reason in fetch_all(_DECIDE_SQL, params):
+    for letter_id, reason in fetch_all(_SET_REASON_SQL, params):
         if reason == ItemReason.DUPLICATE_CLOSED:
             newest_id = newest_ids[letter_id]
-            closed[newest_id].append(letter_id)
+            letters_by_newest_id[newest_id].append(letter_id)
             entries.append({"dead_letter_id": letter_id, "after": {"duplicate_of": str(newest_id)}})
-    for newest_id, letter_ids in closed.items():
+    for newest_id, letter_ids in letters_by_newest_id.items():
         given_up = DeadLetter.objects.filter(pk__in=apply_event(letter_ids, Event.GIVE_UP))
         given_up.update(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED, duplicate_of=newest_id)
     log.record_many(entries, actor=log.Actor(name=run.actor, id=run.actor_id), action="close_duplicate")
@@ -146,5 +147,7 @@ def close_older(run: RecoveryRun) -> CloseResult:
 
 def _have_same_names(first: str, second: str) -> bool:
     """Return False if two releases named a position differently, so that equal arguments may be different calls."""
-    names = [parameters.partition(";")[0].split(", ") for parameters in (first, second)]
-    return all(one == other for one, other in zip(*names, strict=False) if one and other)
+    first_names = first.partition(";")[0].split(", ")
+    second_names = second.partition(";")[0].split(", ")
+    pairs = zip(first_names, second_names, strict=False)
+    return all(first_name == second_name for first_name, second_name in pairs if first_name and second_name)

@@ -109,7 +109,8 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     letters = _lock_letters([item.dead_letter_id for item in items])
 
     sent: Counter[str] = Counter()
-    processed, deadline = 0, time.monotonic() + STEP_SECONDS
+    processed = 0
+    deadline = time.monotonic() + STEP_SECONDS
     for item in items:
         try:
             with transaction.atomic():
@@ -147,15 +148,17 @@ def _edit_and_send(
 
     # A letter that changed after the snapshot is rejected below, with a more specific reason. An item that waits again
     # after a pause was edited when it was first sent.
-    if item.sent_at is None and (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
+    if item.sent_at is None and letter.cycle == item.cycle and letter.row_version == item.row_version:
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
         result, encoded = _apply(patch, letter, payload, versions.get_parameters(letter.pk))
         if result.is_changed:
-            actor, reason = Actor(name=run.patched_by), f"JSON Patch of recovery run {run.pk}"
+            actor = Actor(name=run.patched_by)
+            reason = f"JSON Patch of recovery run {run.pk}"
             try:
                 edit.save_version(letter.pk, actor, reason, letter.row_version, payload=encoded)
             except ValidationError as error:
-                raise PatchMismatch(ItemReason(error.error_dict["payload"][0].code or "")) from error
+                payload_error = error.error_dict["payload"][0]
+                raise PatchMismatch(ItemReason(payload_error.code or "")) from error
             RecoveryItem.objects.filter(pk=item.pk).update(row_version=F("row_version") + 1)
 
     sent, skipped = store.send_batch(run, plan, [item.pk])

@@ -87,17 +87,17 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
         PermissionDenied: The user may not recover the letters of these sources.
         ValidationError: A source is unknown.
     """
-    actor, values = _authorize(user, sources)
+    actor, source_tables = _authorize(user, sources)
     for name in sources:
         check_source(name)
     lock_pauses()
-    added = values - set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
+    added = source_tables - set(get_recovery_pauses().filter(paused_by=actor.name).values_list("value", flat=True))
     fields = {"paused_at": database_now(), "reason": clean_reason(reason), "until": None}
     for value in added:
         SourcePause.with_recovery.update_or_create(
             source=RECOVERY, kind=RECOVERY, value=value, paused_by=actor.name, defaults=fields
         )
-    withdrawals = withdraw_queued(values)
+    withdrawals = withdraw_queued(source_tables)
     if added:
         after = {
             "sources": _describe_for_audit(added),
@@ -107,7 +107,8 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
         }
         log.record(actor=actor, action="pause_recovery", after=after, reason=reason)
     text = _("Paused recovery for %(sources)s.") if added else _("Recovery was already paused for %(sources)s.")
-    message = f"{text % {'sources': describe(values)}} {withdrawals.describe()}".strip()
+    summary = text % {"sources": describe(source_tables)}
+    message = f"{summary} {withdrawals.describe()}".strip()
     return Result(is_changed=bool(added), message=message, withdrawals=withdrawals)
 
 
@@ -123,9 +124,9 @@ def resume(
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
     """
-    actor, values = _authorize(user, sources)
+    actor, source_tables = _authorize(user, sources)
     lock_pauses()
-    pauses = get_recovery_pauses().filter(value__in=values)
+    pauses = get_recovery_pauses().filter(value__in=source_tables)
     if seen_at:
         pauses = pauses.filter(paused_at__lte=seen_at)
     other_users_pauses = [] if force else list(pauses.exclude(paused_by=actor.name))
@@ -153,13 +154,13 @@ def resume(
     return Result(is_changed=bool(ended), message=message)
 
 
-def describe(values: Collection[str]) -> str:
+def describe(source_tables: Collection[str]) -> str:
     """Return the masked names of the paused sources, for display."""
-    return _("all sources") if ALL_SOURCES in values else describe_sources(values)
+    return _("all sources") if ALL_SOURCES in source_tables else describe_sources(source_tables)
 
 
-def _describe_for_audit(values: Collection[str]) -> str:
-    return "*" if ALL_SOURCES in values else ", ".join(sorted(values))  # Not translated, and complete.
+def _describe_for_audit(source_tables: Collection[str]) -> str:
+    return "*" if ALL_SOURCES in source_tables else ", ".join(sorted(source_tables))  # Not translated, and complete.
 
 
 def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
@@ -179,7 +180,8 @@ def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
 
 def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
     """Withdraw up to `MAX_CANCELLED` queued recoveries of paused sources. `timeouts.sweep` withdraws any others."""
-    if not (paused := get_paused_sources()):
+    paused = get_paused_sources()
+    if not paused:
         return Withdrawals()
     recovering = DeadLetter.objects.filter(paused.as_filter(), recovery_status=RECOVERING)
     if ALL_SOURCES not in sources:
@@ -207,7 +209,7 @@ def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
         batch = uuid_array(letter_ids[start : start + CANCEL_BATCH_ROWS])
         rows += fetch_all("SELECT * FROM deadletters_withdraw_paused(%s::uuid[])", [batch])
-    waiting = sum(row.is_waiting for row in rows)
+    waiting = len([row for row in rows if row.is_waiting])
     without_run = defaultdict(list)
     for row in rows:
         if row.needs_run:

@@ -53,6 +53,7 @@ class Progress:
         state = "starting" if run.state == RunState.READY and run.starts_at else run.state
         if run.is_build_retry and canary:
             canary = MAX_BUILD_CANARIES
+        closes_duplicates = (run.plan or {}).get("duplicates") == "newest"
         return cls(
             state=state,
             counts=counts,
@@ -60,7 +61,7 @@ class Progress:
             is_waiting_for_canary=run.is_waiting_for_canary,
             stop_message=run.stop_message,
             pause_message=run.pause_message,
-            closed_duplicates=run.count_closed_duplicates() if (run.plan or {}).get("duplicates") == "newest" else 0,
+            closed_duplicates=run.count_closed_duplicates() if closes_duplicates else 0,
         )
 
     @property

@@ -34,12 +34,13 @@ def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
     """
     actor = log.authorize(user, permissions.TRIAGE)
     TaskDelivery.objects.running().update(is_restored=True)
-    held, cancellation = 0, Cancellation()
+    held = 0
+    cancellation = Cancellation()
     runs = RecoveryRun.objects.filter(stop_reason="").exclude(state__in=[RunState.STOPPED, RunState.FINISHED])
     run_ids = list(runs.values_list("pk", flat=True))
     for run_id in run_ids:
         cancellation |= services.stop(user=user, run_id=run_id, reason=RESTORED)
-    for letters in _split(DeadLetter.objects.filter(recovery_status__in=UNRESOLVED)):
+    for letters in _split_into_batches(DeadLetter.objects.filter(recovery_status__in=UNRESOLVED)):
         with transaction.atomic():
             ids = list(letters.locked().values_list("pk", flat=True))
             result = hold_restored(ids)
@@ -56,7 +57,9 @@ def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
     """End the holds whose reason is `restored`. Return their number, and how many of those letters are still held."""
     actor = log.authorize(user, permissions.RECOVER)
     released = still_held = 0
-    for letters in _split(DeadLetter.objects.filter(recovery_status=HELD, hold_reason=HoldReason.RESTORED)):
+    for letters in _split_into_batches(
+        DeadLetter.objects.filter(recovery_status=HELD, hold_reason=HoldReason.RESTORED)
+    ):
         with transaction.atomic():
             ids = apply_event(letters.locked().values_list("pk", flat=True), Event.RELEASE)
             entries = [{"dead_letter_id": pk} for pk in ids]
@@ -66,7 +69,7 @@ def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
     return released, still_held
 
 
-def _split(letters: DeadLetterQuerySet) -> Iterator[DeadLetterQuerySet]:
+def _split_into_batches(letters: DeadLetterQuerySet) -> Iterator[DeadLetterQuerySet]:
     ids: list[UUID] = list(letters.order_by("pk").values_list("pk", flat=True))
     for start in range(0, len(ids), BATCH_ROWS):
         yield letters.filter(pk__in=ids[start : start + BATCH_ROWS])

@@ -86,11 +86,12 @@ def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
     any other letter, the decision is saved, which may hold or reschedule it.
     """
     decisions = decide(letter_ids, now=now)
-    due = {letter_id: row for letter_id, row in decisions.items() if row.is_due(now)}
+    due = {letter_id: decision for letter_id, decision in decisions.items() if decision.is_due(now)}
     other_ids = list(decisions.keys() - due.keys())
     apply_policies(other_ids, reschedule=False)
-    if requested := [letter_id for letter_id, row in decisions.items() if row.is_requested]:
-        _start_requested_run(requested, now)
+    requested_ids = [letter_id for letter_id, decision in decisions.items() if decision.is_requested]
+    if requested_ids:
+        _start_requested_run(requested_ids, now)
     for (group_id, source), group_decisions in _split_by_group(due).items():
         if run := _lock_or_start_run(group_id, source, now):
             gate.add_letters(run, group_decisions)

@@ -92,7 +92,10 @@ class Wait:
 
 def get_wait(run: RecoveryRun) -> Wait | None:
     """Return what a started run waits for, or None if it is paused, has ended or can take its next step."""
-    if run.stop_reason or run.state not in (RunState.READY, RunState.RUNNING) or not (plan := runs.get_plan(run)):
+    if run.stop_reason or run.state not in (RunState.READY, RunState.RUNNING):
+        return None
+    plan = runs.get_plan(run)
+    if not plan:
         return None
     now = database_now()
     if run.state == RunState.READY:

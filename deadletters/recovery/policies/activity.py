@@ -61,11 +61,10 @@ class Activity:
 
 
 def get_activity(policy_ids: list[int]) -> dict[int, Activity]:
-    letters = {
-        row.policy_id: row.letters for row in fetch_all(_LETTERS_SQL, [int(RecoveryStatus.PENDING), MAX_LETTERS])
-    }
-    has_more = sum(letters.values()) >= MAX_LETTERS
-    activity = {pk: Activity(open_letters=letters.get(pk, 0), has_more_letters=has_more) for pk in policy_ids}
+    rows = fetch_all(_LETTERS_SQL, [int(RecoveryStatus.PENDING), MAX_LETTERS])
+    open_letters = {row.policy_id: row.letters for row in rows}
+    has_more = sum(open_letters.values()) >= MAX_LETTERS
+    activity = {pk: Activity(open_letters=open_letters.get(pk, 0), has_more_letters=has_more) for pk in policy_ids}
     for row in fetch_all(_SENDS_SQL, [timedelta(days=DAYS), MAX_SENDS]):
         if row.id in activity:
             activity[row.id].outcomes[row.outcome] = row.sends

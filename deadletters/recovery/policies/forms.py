@@ -49,7 +49,9 @@ def get_reason_labels(source: str) -> Mapping[int, str]:
     if source in SOURCES:
         return {reason: label for reason, label in labels.items() if reason not in _WHIZBANG_REASONS}
     connector = load_all_connectors().get(source) if source else None
-    return (connector and connector.reason_labels) or labels
+    if connector and connector.reason_labels:
+        return connector.reason_labels
+    return labels
 
 
 def describe_reason(source: str, reason: int) -> str:
@@ -118,22 +120,23 @@ class PolicyForm(_ModelForm):
         field = self.fields.get("source")
         if isinstance(field, forms.ChoiceField) and "cause" in self.fields:  # A read-only admin page lacks fields.
             # The inbox's policies cover the messages that were rejected on receipt.
-            choices = [choice for choice in get_source_choices(self.instance.source) if choice[0] != BROKER]
+            choices = [(name, label) for name, label in get_source_choices(self.instance.source) if name != BROKER]
             field.choices = [(name, source_label(name) if name else label) for name, label in choices]
             self.source_name = self["source"].value() if field.valid_value(self["source"].value()) else ""
             self._limit_choices()
 
     def _limit_choices(self) -> None:
         """Offer only the causes and reasons that the source's letters can have, and the values that the form has."""
-        cause, reason = self["cause"], self["failure_reason"]
-        causes = [each for each in POLICY_CAUSES if each in (*order.list_causes(self.source_name), cause.value())]
-        cause.field.widget.choices = [("", _("Not set")), *((each, get_title(each)) for each in causes)]
-        reasons = {
-            *get_reason_labels(self.source_name),
-            *(each for each in FailureReason if f"{each:d}" == str(reason.value())),
-        }
-        labels = [(int(each), describe_reason(self.source_name, each)) for each in sorted(reasons)]
-        reason.field.widget.choices = [("", _("Any reason")), *labels]
+        cause_field = self["cause"]
+        allowed_causes = (*order.list_causes(self.source_name), cause_field.value())
+        cause_choices = [(cause, get_title(cause)) for cause in POLICY_CAUSES if cause in allowed_causes]
+        cause_field.field.widget.choices = [("", _("Not set")), *cause_choices]
+
+        reason_field = self["failure_reason"]
+        reasons = set(get_reason_labels(self.source_name))
+        reasons.update(reason for reason in FailureReason if f"{reason:d}" == str(reason_field.value()))
+        reason_choices = [(int(reason), describe_reason(self.source_name, reason)) for reason in sorted(reasons)]
+        reason_field.field.widget.choices = [("", _("Any reason")), *reason_choices]
 
     @cached_property
     def suggestions(self) -> Mapping[str, list[str]]:
@@ -172,9 +175,11 @@ class PolicyForm(_ModelForm):
     def _needs_review(self) -> bool:
         """Return False for a change that can only stop automation, and that is sure to match letters."""
         changed = set(self.changed_data) - {"name", "version"}
-        if self.instance.pk:
-            return bool(changed if self.instance.can_send else changed.intersection(RecoveryPolicy.SELECTORS))
-        return self.instance.can_send or bool(self.preview and self.preview.doubt)
+        if not self.instance.pk:
+            return self.instance.can_send or bool(self.preview and self.preview.doubt)
+        if self.instance.can_send:
+            return bool(changed)
+        return bool(changed.intersection(RecoveryPolicy.SELECTORS))
 
     def clean_message_type(self) -> str:
         """Store equivalent patterns in one form, so that duplicates are found."""
@@ -198,8 +203,8 @@ class PolicyForm(_ModelForm):
         policy = RecoveryPolicy(pk=self.instance.pk, **{name: self.cleaned_data[name] for name in FIELDS})
         if not policy.name or (self.instance.pk and policy.name == _get_default_name(self.instance)):
             self.cleaned_data["name"] = _get_default_name(policy)  # The old one may name another mode or task.
-        if policy.mode == PolicyMode.REPEAT and (refusal := self._refuse_third_mode(policy)):
-            self.add_error("mode", refusal)
+        if policy.mode == PolicyMode.REPEAT and (error := self._get_repeat_mode_error(policy)):
+            self.add_error("mode", error)
         if policy.can_send and policy.error_class.endswith("ExceptionGroup"):
             message = _("An exception group can contain any error. To recover every error, leave this field empty.")
             self.add_error("error_class", ValidationError(message, code="exception_group"))
@@ -208,7 +213,7 @@ class PolicyForm(_ModelForm):
             self.add_error("retries_after_deploy", ValidationError(message, code="no_deploys"))
         self._check_selectors(policy)
 
-    def _refuse_third_mode(self, policy: RecoveryPolicy) -> ValidationError | None:
+    def _get_repeat_mode_error(self, policy: RecoveryPolicy) -> ValidationError | None:
         if policy.source in SOURCES:
             return ValidationError(_("This mode is only for connectors and remote sources."), code="built_in_queue")
         if not policy.names_one_task:
@@ -216,7 +221,8 @@ class PolicyForm(_ModelForm):
             return ValidationError(message, code="not_one_task")
         if not policy.max_recoveries:
             return ValidationError(_("This mode needs a limit of at least 1."), code="no_sends")
-        is_moved = self.instance.mode == PolicyMode.REPEAT and {"source", "message_type"} & set(self.changed_data)
+        was_repeat = self.instance.mode == PolicyMode.REPEAT
+        is_moved = was_repeat and bool({"source", "message_type"} & set(self.changed_data))
         if is_moved or "_saveasnew" in self.data:
             message = _("This mode does not pass to another task. Add a policy for that task.")
             return ValidationError(message, code="carried_over")
@@ -249,4 +255,5 @@ def _has_deploys(policy: RecoveryPolicy) -> bool:
 def _get_default_name(policy: RecoveryPolicy) -> str:
     """Return a name for a policy that has none. Stored text is not translated."""
     letters = policy.message_type or policy.error_class or policy.source or "all letters"
-    return (f"Recover {letters}" if policy.is_automatic else f"Handle {letters} manually")[:100]
+    name = f"Recover {letters}" if policy.is_automatic else f"Handle {letters} manually"
+    return name[:100]

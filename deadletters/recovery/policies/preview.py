@@ -51,31 +51,35 @@ def count_sends(policy: RecoveryPolicy, jitter: float) -> Sends:
 
     `jitter` is from 0.5 to 1. With 0, no delay doubles, as when other letters of the group keep succeeding.
     """
-    first, times, elapsed = policy.first_delay_seconds, 1, 0.0
+    first_delay = policy.first_delay_seconds
+    times = 1
+    elapsed = 0.0
     while times < policy.max_recoveries:
-        doubled = min(first * 2 ** min(times, 60), MAX_DELAY.total_seconds())
-        delay = max(first, doubled * jitter, CANARY_INTERVAL.total_seconds())
+        doubled = min(first_delay * 2 ** min(times, 60), MAX_DELAY.total_seconds())
+        delay = max(first_delay, doubled * jitter, CANARY_INTERVAL.total_seconds())
         if elapsed + delay >= MAX_WAIT.total_seconds():
             break
-        times, elapsed = times + 1, elapsed + delay
-    return Sends(times, first + elapsed)
+        times += 1
+        elapsed += delay
+    return Sends(times, first_delay + elapsed)
 
 
 class Preview:
     """The effect of a valid policy, which need not be saved. Each part is computed when it is first read."""
 
     def __init__(self, policy: RecoveryPolicy) -> None:
-        stored = list(RecoveryPolicy.objects.all())
+        stored_policies = list(RecoveryPolicy.objects.all())
         self.policy = copy(policy)
         self.policy.pk = policy.pk or order.UNSAVED_ID
-        self.policies = order.place(self.policy, stored)
-        self.before = next((each for each in stored if each.pk == policy.pk), None)
+        self.policies = order.place(self.policy, stored_policies)
+        self.before = next((stored for stored in stored_policies if stored.pk == policy.pk), None)
 
     @cached_property
     def simulation(self) -> Simulation:
         change = PolicyChange(before=self.before, after=self.policy)
-        # An unchanged policy is shown as if it were new.
-        return simulate(change if change.get_scopes() else PolicyChange(before=None, after=self.policy), self.policies)
+        if not change.get_scopes():  # An unchanged policy is shown as if it were new.
+            change = PolicyChange(before=None, after=self.policy)
+        return simulate(change, self.policies)
 
     @cached_property
     def doubt(self) -> str:
@@ -101,33 +105,38 @@ class Preview:
         return self.simulation.samples if self.policy.is_automatic else []
 
     def describe_place(self) -> str:
-        if (position := self.policies.index(self.policy)) == 0:
+        position = self.policies.index(self.policy)
+        if position == 0:
             return _("It is first in the list.")
         name = display_name(self.policies[position - 1].name)
         return _("It comes after “%(name)s” in the list.") % {"name": name}
 
     def describe_letters(self) -> Iterator[str]:
         """Yield what happens to the open letters."""
-        decisions, count = self.simulation.decisions, self._count
+        decisions = self.simulation.decisions
         if self.policy.is_automatic:
-            yield _("It sends %(letters)s.") % count(sum(decisions[each] for each in SENDING))
+            to_send = sum(decisions[decision] for decision in SENDING)
+            yield _("It sends %(letters)s.") % self._format_letters(to_send)
         else:
-            yield _("It leaves %(letters)s for manual recovery.") % count(decisions.total())
+            yield _("It leaves %(letters)s for manual recovery.") % self._format_letters(decisions.total())
         if self.policy.retries_after_deploy or self.before:  # The letters that leave a policy may reach another.
             yield from _describe_deploy_retries(PolicyChange(before=self.before, after=self.policy), self.policies)
-        if decisions[Decision.EXHAUSTED]:
-            yield _("It holds %(letters)s with no recoveries or time left.") % count(decisions[Decision.EXHAUSTED])
-        for decision, letters in decisions.items():
+        if exhausted := decisions[Decision.EXHAUSTED]:
+            yield _("It holds %(letters)s with no recoveries or time left.") % self._format_letters(exhausted)
+        for decision, count in decisions.items():
             if self.policy.is_automatic and decision not in (*SENDING, Decision.EXHAUSTED):
-                yield f"{_('For now, it skips %(letters)s:') % count(letters)} {decision.general_sentence}"
+                skips = _("For now, it skips %(letters)s:") % self._format_letters(count)
+                yield f"{skips} {decision.general_sentence}"
             elif decision is Decision.AWAITS_HANDLER:
-                yield _("It still recovers %(letters)s once a worker has the task.") % count(letters)
+                yield _("It still recovers %(letters)s once a worker has the task.") % self._format_letters(count)
         if unparsed := self.simulation.counts.get(Effect.UNPARSED):
-            yield _("It may also apply to %(letters)s whose error no worker has parsed yet.") % count(unparsed)
-        if others := self.simulation.automated_by_others:
-            yield _("It lets other policies send %(letters)s.") % count(others)
-        if more := self._count_lost():
-            yield _("“%(mode)s” would also send %(letters)s.") % {"mode": PolicyMode.REPEAT.label, **count(more)}
+            text = _("It may also apply to %(letters)s whose error no worker has parsed yet.")
+            yield text % self._format_letters(unparsed)
+        if sent_by_others := self.simulation.automated_by_others:
+            yield _("It lets other policies send %(letters)s.") % self._format_letters(sent_by_others)
+        if gained := self._count_gained_by_repeat_mode():
+            text = _("“%(mode)s” would also send %(letters)s.")
+            yield text % {"mode": PolicyMode.REPEAT.label, **self._format_letters(gained)}
 
     def describe_sends(self) -> Iterator[str]:
         """Yield how often, and for how long, the policy sends a letter."""
@@ -170,7 +179,8 @@ class Preview:
         if not policy.max_recoveries:
             yield _("With a limit of 0, it holds each letter at once.")
             return
-        slow, fast = count_sends(policy, 1), count_sends(policy, 0.5)
+        slow = count_sends(policy, jitter=1)
+        fast = count_sends(policy, jitter=0.5)
         durations = [format_duration(seconds) for seconds in sorted([fast.seconds, slow.seconds])]
         yield ngettext(
             "A letter that keeps failing is sent once, %(duration)s after its failure, and is then held.",
@@ -180,7 +190,7 @@ class Preview:
         if slow.times < policy.max_recoveries:
             yield _("It may not reach the limit, because a letter is held a day after it first fell due.")
         yield _("In a group that keeps failing, letters take turns, one each minute, so each may be sent less often.")
-        yield self._describe_retries(count_sends(policy, 0).times)
+        yield self._describe_retries(count_sends(policy, jitter=0).times)
 
     def _describe_retries(self, sends: int) -> str:
         failures = load_section("policy attempts", self._list_matches).value or {}
@@ -192,10 +202,10 @@ class Preview:
             " That makes up to %(sends)s × %(attempts)s = %(total)s more attempts."
         ) % {"attempts": f"{attempts:,}", "sends": f"{sends:,}", "total": f"{sends * attempts:,}"}
 
-    def _count(self, count: int) -> dict[str, str]:
+    def _format_letters(self, count: int) -> dict[str, str]:
         return {"letters": format_open_letters(count, self.simulation)}
 
-    def _count_lost(self) -> int:
+    def _count_gained_by_repeat_mode(self) -> int:
         """Count the open letters that only the third mode would send."""
         policy = self.policy
         if policy.mode != PolicyMode.RECOVER or not policy.names_one_task or policy.source in SOURCES:
@@ -206,53 +216,59 @@ class Preview:
 
     def _list_tasks(self) -> list[str]:
         tasks = known.list_tasks(self.policy.source, self.policy.message_type)
-        kinds = [kind for name, source in tasks for kind in order.imagine_failures(self.policy, source, name)]
-        return sorted({kind.message_type for kind in self._select(kinds, self.policies)})
+        examples: list[LetterFacts] = []
+        for name, source in tasks:
+            examples += order.build_example_failures(self.policy, source, name)
+        return sorted({failure.message_type for failure in self._keep_own_failures(examples, self.policies)})
 
-    def _select(self, kinds: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]) -> list[LetterFacts]:
+    def _keep_own_failures(
+        self, failures: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]
+    ) -> list[LetterFacts]:
         """Return the failures for which this policy is the first match."""
-        return [kind for kind, pk in zip(kinds, choose_policies(kinds, policies), strict=True) if pk == self.policy.pk]
+        policy_ids = choose_policies(failures, policies)
+        return [failure for failure, pk in zip(failures, policy_ids, strict=True) if pk == self.policy.pk]
 
     def _list_matches(self) -> dict[LetterFacts, int]:
         """Return the failures that have been seen and that the policy would match if it were first."""
         policy = self.policy
-        values = {"error_class": policy.error_class, "error_code": policy.error_code, "known_cause": policy.cause}
+        selectors = {"error_class": policy.error_class, "error_code": policy.error_code, "known_cause": policy.cause}
         letters = known.select_letters(policy.source, policy.message_type).alias(known_cause=_CAUSE)
-        letters = letters.filter(**{name: value for name, value in values.items() if value})
+        letters = letters.filter(**{name: value for name, value in selectors.items() if value})
         if policy.failure_reason is not None:
             letters = letters.filter(failure_reason=policy.failure_reason)
-        failures = known.list_failures(letters)
-        return {kind: failures[kind] for kind in self._select(list(failures), [policy])}
+        max_attempts = known.list_failures(letters)
+        matches = self._keep_own_failures(list(max_attempts), [policy])
+        return {failure: max_attempts[failure] for failure in matches}
 
     def _find_doubt(self) -> str:
         policy = self.policy
-        if hiders := order.find_hidden(self.policies).get(policy.pk):
-            return _("It is hidden by an earlier policy: %(names)s.") % {"names": _quote(hiders)}
+        if hidden_by := order.find_hidden(self.policies).get(policy.pk):
+            return _("It is hidden by an earlier policy: %(names)s.") % {"names": _quote(hidden_by)}
         if policy.message_type and not known.list_tasks(policy.source, policy.message_type):
             return _("No source that it selects has reported “%(name)s”.") % {"name": display_name(policy.message_type)}
 
         letters = known.select_letters(policy.source, policy.message_type)
-        error = {name: value for name in ("error_class", "error_code") if (value := getattr(policy, name))}
-        if error and not known.list_errors(letters.filter(**error)):
+        selectors = {"error_class": policy.error_class, "error_code": policy.error_code}
+        error_filter = {name: value for name, value in selectors.items() if value}
+        if error_filter and not known.list_errors(letters.filter(**error_filter)):
             return _describe_unseen_error(policy, known.list_errors(letters))
         matches = list(self._list_matches())
-        if not matches and (error or policy.cause or policy.failure_reason is not None):
+        if not matches and (error_filter or policy.cause or policy.failure_reason is not None):
             return _("No letter has had the values under “Advanced” together with the others.")
-        winner_ids = choose_policies(matches, self.policies)
-        winners = [each for each in self.policies if each.pk in winner_ids]
-        if winners and policy not in winners:
-            return _("Every matching failure so far goes to an earlier policy: %(names)s.") % {"names": _quote(winners)}
+        chosen_ids = choose_policies(matches, self.policies)
+        chosen = [candidate for candidate in self.policies if candidate.pk in chosen_ids]
+        if chosen and policy not in chosen:
+            return _("Every matching failure so far goes to an earlier policy: %(names)s.") % {"names": _quote(chosen)}
         return ""
 
 
 def describe_deletion(policy: RecoveryPolicy) -> list[str]:
     """Return what happens to the open letters if a policy is deleted."""
     simulation = simulate(PolicyChange(before=policy, after=None))
+    no_longer_automatic = sum(simulation.counts.get(effect, 0) for effect in (Effect.MANUAL, Effect.HELD))
     counts = {
         _("Other policies will send %(letters)s that nothing sends now."): simulation.automated,
-        _("Automatic recovery ends for %(letters)s."): sum(
-            simulation.counts.get(effect, 0) for effect in (Effect.MANUAL, Effect.HELD)
-        ),
+        _("Automatic recovery ends for %(letters)s."): no_longer_automatic,
     }
     sentences = [text % {"letters": format_open_letters(count, simulation)} for text, count in counts.items()]
     sentences += _describe_deploy_retries(PolicyChange(before=policy, after=None), list(RecoveryPolicy.objects.all()))
@@ -261,22 +277,27 @@ def describe_deletion(policy: RecoveryPolicy) -> list[str]:
 
 def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPolicy]) -> Iterator[str]:
     """Yield how many letters are retried on the running builds as soon as a change is saved, including held ones."""
-    sets = change.get_policy_sets(policies)
-    retries = load_section("deploy retries", lambda: [simulate_retries(each, MAX_COUNTED) for each in sets]).value
+    old_policies, new_policies = change.get_policy_sets(policies)
+    retries = load_section(
+        "deploy retries",
+        lambda: (simulate_retries(old_policies, MAX_COUNTED), simulate_retries(new_policies, MAX_COUNTED)),
+    ).value
     if retries is None:
         yield _("Letters that have not failed on the running build may be retried at once. The count did not finish.")
         return
     before, after = retries
-    own_id = change.after and change.after.pk
+    own_id = change.after.pk if change.after else None
     ids = [letter_id for letter_id, policy_id in after.items() if policy_id == own_id or letter_id not in before]
     if any(policy and policy.message_type for policy in (change.before, change.after)):
         ids = exclude_masked_types(ids)
-    if ids or len(after) == MAX_COUNTED:
+    is_truncated = len(after) == MAX_COUNTED
+    if ids or is_truncated:
+        suffix = "+" if is_truncated else ""
         yield ngettext(
             "%(count)s letter is retried at once on the running build.",
             "%(count)s letters are retried at once on the running build.",
             len(ids),
-        ) % {"count": f"{len(ids):,}{'+' if len(after) == MAX_COUNTED else ''}"}
+        ) % {"count": f"{len(ids):,}{suffix}"}
 
 
 def format_open_letters(count: int, simulation: Simulation) -> str:
@@ -296,7 +317,8 @@ def _describe_unseen_error(policy: RecoveryPolicy, seen: Sequence[tuple[str, str
     error = format_error(policy.error_class, policy.error_code)
     text = _("No such letter has the error %(error)s. A class needs its module, and matches no subclass.")
     sentences = [text % {"error": display_name(error)}]
-    if closest := get_close_matches(error, [format_error(*each) for each in seen], cutoff=0):
+    seen_errors = [format_error(name, code) for name, code in seen]
+    if closest := get_close_matches(error, seen_errors, cutoff=0):
         sentences.append(_("Recent letters have %(errors)s.") % {"errors": "; ".join(closest)})
     return " ".join(sentences)
 

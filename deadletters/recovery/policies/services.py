@@ -33,8 +33,8 @@ def get_version(policy: RecoveryPolicy) -> str:
 
 def authorize(user: Any, permission: str, *policies: RecoveryPolicy) -> log.Actor:
     """Check a model permission for the policies' sources. Any change can make letters due, so it also needs RECOVER."""
-    names = {policy.source for policy in policies}
-    sources = None if "" in names else names
+    source_names = {policy.source for policy in policies}
+    sources = None if "" in source_names else source_names
     log.authorize(user, RECOVER, sources=sources)
     return log.authorize(user, permission, sources=sources)
 
@@ -49,7 +49,7 @@ def authorize_save(user: Any, before: RecoveryPolicy | None, after: RecoveryPoli
     if _may_send_more(before, after):
         authorize(user, ADD_POLICY, before, after)
         _check_overrides(user, after, _list_later(after))
-        _check_handover(user, before)
+        _check_successors(user, before)
     return actor
 
 
@@ -58,26 +58,27 @@ def _list_later(policy: RecoveryPolicy) -> list[RecoveryPolicy]:
     placed = copy(policy)
     placed.pk = policy.pk or order.UNSAVED_ID
     policies = order.place(placed, list(RecoveryPolicy.objects.all()))
-    return [each for each in policies[policies.index(placed) + 1 :] if not each.is_default]
+    following = policies[policies.index(placed) + 1 :]
+    return [later for later in following if not later.is_default]
 
 
-def _check_overrides(user: Any, policy: RecoveryPolicy, later: Sequence[RecoveryPolicy]) -> None:
+def _check_overrides(user: Any, policy: RecoveryPolicy, later_policies: Sequence[RecoveryPolicy]) -> None:
     """Refuse to let a source's policy send the letters of a later, global policy that the user may not change."""
     if not (policy.source and policy.can_send) or get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
         return
-    for other in later:
-        if not other.source and order.overlap(policy, other):
+    for later in later_policies:
+        if not later.source and order.overlap(policy, later):
             message = _("This would override the policy “%(name)s”, which you may not change.")
-            raise SourceDenied(message % {"name": display_name(other.name)})
+            raise SourceDenied(message % {"name": display_name(later.name)})
 
 
-def _check_handover(user: Any, policy: RecoveryPolicy) -> None:
+def _check_successors(user: Any, policy: RecoveryPolicy) -> None:
     """Apply `_check_overrides` to the policies that get the letters which a stored policy gives up."""
     if get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
         return
-    heirs = [each for each in _list_later(policy) if order.overlap(policy, each)]
-    for index, heir in enumerate(heirs):
-        _check_overrides(user, heir, heirs[index + 1 :])
+    successors = [later for later in _list_later(policy) if order.overlap(policy, later)]
+    for index, successor in enumerate(successors):
+        _check_overrides(user, successor, successors[index + 1 :])
 
 
 def _may_send_more(before: RecoveryPolicy, after: RecoveryPolicy) -> bool:
@@ -101,7 +102,7 @@ def save_policy(policy: RecoveryPolicy, *, user: Any, version: str = "") -> Canc
     """
     lock_policies()
     policies = list(RecoveryPolicy.objects.all())
-    before = next((each for each in policies if each.pk == policy.pk), None)
+    before = next((stored for stored in policies if stored.pk == policy.pk), None)
     is_stale = policy.pk and (before is None or version not in ("", get_version(before)))
     actor = authorize_save(user, before, policy)
     if is_stale or find_duplicate(policy):
@@ -133,10 +134,11 @@ def find_duplicate(policy: RecoveryPolicy) -> RecoveryPolicy | None:
 def delete_policy(policy_id: int, *, user: Any) -> Cancellation:
     """Delete a policy, unless someone else already has."""
     lock_policies()
-    if (policy := RecoveryPolicy.objects.filter(pk=policy_id).first()) is None:
+    policy = RecoveryPolicy.objects.filter(pk=policy_id).first()
+    if policy is None:
         return Cancellation()
     actor = authorize(user, DELETE_POLICY, policy)
-    _check_handover(user, policy)
+    _check_successors(user, policy)
     RecoveryPolicy.objects.filter(pk=policy_id).delete()
     effects, cancellation = _apply(PolicyChange(before=policy, after=None))
     log.record(actor=actor, action="policy_deleted", before=model_to_dict(policy), after=effects)
@@ -160,12 +162,16 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     policy = RecoveryPolicy.objects.get(pk=policy_id)
     actor = authorize(user, CHANGE_POLICY, policy)
     policies = list(RecoveryPolicy.objects.filter(is_default=False))
-    ids = [each.pk for each in policies]
-    seen_ids = [pk for pk in seen_ids if pk in ids] if policy_id in seen_ids else ids
-    index = seen_ids.index(policy_id) - is_up if policy_id in seen_ids else -1
-    if not 0 <= index < len(seen_ids) - 1:
+    current_ids = [stored.pk for stored in policies]
+    seen_ids = [pk for pk in seen_ids if pk in current_ids] if policy_id in seen_ids else current_ids
+    if policy_id not in seen_ids:
         return None
-    start, end = ids.index(seen_ids[index]), ids.index(seen_ids[index + 1])
+    seen_index = seen_ids.index(policy_id)
+    upper_index = seen_index - 1 if is_up else seen_index
+    if not 0 <= upper_index < len(seen_ids) - 1:
+        return None
+    start = current_ids.index(seen_ids[upper_index])
+    end = current_ids.index(seen_ids[upper_index + 1])
     if start >= end:
         return None
 
@@ -173,19 +179,20 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     # A swap affects only the letters that both policies match.
     affected = [policy] if len(section) == 2 else section
     authorize(user, CHANGE_POLICY, *affected)
-    if any(each.can_send for each in section[1:]):
+    if any(lower.can_send for lower in section[1:]):
         authorize(user, ADD_POLICY, *affected)
-        _check_passes(user, section)
+        _check_move_overrides(user, section)
     policies[start : end + 1] = order.swap(section, seen_ids)
-    RecoveryPolicy.objects.bulk_update(order.number(policies), ["position"])
-    cancellation = enqueue_policy_update(*{PolicyScope.of(each) for each in affected})
-    passed = {"above": section[0].name} if is_up else {"below": section[-1].name}
-    after = {"id": policy_id, "name": policy.name, **passed, **cancellation.as_json()}
+    RecoveryPolicy.objects.bulk_update(order.assign_positions(policies), ["position"])
+    scopes = {PolicyScope.of(affected_policy) for affected_policy in affected}
+    cancellation = enqueue_policy_update(*scopes)
+    new_place = {"above": section[0].name} if is_up else {"below": section[-1].name}
+    after = {"id": policy_id, "name": policy.name, **new_place, **cancellation.as_json()}
     log.record(actor=actor, action="policy_moved", after=after)
     return cancellation
 
 
-def _check_passes(user: Any, section: Sequence[RecoveryPolicy]) -> None:
+def _check_move_overrides(user: Any, section: Sequence[RecoveryPolicy]) -> None:
     """Check the overrides of each policy that can pass another of the section, and so take over its letters."""
     for upper, lower in combinations(section, 2):
         if order.overlap(upper, lower):
