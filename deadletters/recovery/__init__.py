@@ -11,14 +11,18 @@ To follow an automatic recovery from beat's task (`deadletters/tasks.py`, then `
 6. `timeouts` ends the recoveries that get no outcome.
 
 An operator's run starts in `services` instead, and `snapshot` selects its letters. `builds` and `missing_handlers`
-also start runs. `pausing` suspends all recovery of a source. `waits` and `progress` describe a run to the user.
+also start runs. `pausing` suspends all recovery of a source. `preview`, `waits` and `progress` describe a run to the
+user. The subpackage `policies` edits the recovery policies.
 
 Terms:
 
 - A *run* (`RecoveryRun`) recovers a set of letters. An *item* (`RecoveryItem`) is one letter in one run.
+- A run's *scope* says which letters to recover, and its *snapshot* is the fixed list of items made from the scope. Its
+  *plan* has its options, such as the rate limit.
 - A *policy's run* sends the letters of one group and source that the recovery policies cover. It gains letters as they
   become due, whereas every other run has a fixed set. `RecoveryRun.has_gate` identifies it.
-- A *build retry* is a run that retries the letters of one group after a deploy or a rollback.
+- A *build retry* is a run that retries the letters of one group after a deploy or a rollback. Build retries and
+  policies' runs are *automatic*: they send letters only while the *recovery schedule*, a Celery beat entry, is enabled.
 - An item is *in flight* from when it is sent until it has an *outcome*, such as recovered or failed again. It is
   *unconfirmed* (`ItemState.REDELIVERED`) if its message was delivered to a consumer that does not report results.
 - A *canary* is a letter that is sent as a trial, before the others. A run is in its *canary phase*
@@ -28,7 +32,9 @@ Terms:
 - The *window* is the number of items that a run may have in flight. It grows with each success.
 - The *stop rule* is the plan's limit on failures (`stop_failures` and `stop_share`). It stops a run, or closes a gate.
 - A *call* is a task with its arguments. Letters that would make identical calls have the same `call_id`.
-- To *withdraw* a recovery is to remove its message from the queue before it is handled.
+- To *withdraw* a recovery is to remove its message from the queue before it is handled. The pages say "cancel".
+- A letter's *warnings* are reasons why recovering it could do harm. An operator must acknowledge them, except for
+  those that are only *notices*.
 - A letter *may not return* if another failure might not come back as a letter (`WarningCode.MAY_NOT_RETURN`). Silence
   after sending it is therefore no evidence of success.
 """

@@ -1,12 +1,15 @@
-"""Register deployed builds and retry dead letters on them.
+"""Detect that a new build has been deployed, and retry dead letters on it.
 
-A build is *deployed* when all live workers report it. Until then old workers can still dead-letter messages, and a
-deployment cannot be told from builds that are named after their pods. This module records that moment in
-`Generation.deployed_at`, and everything that waits for a build reads it.
+A build is a version of a service, and is stored as a `Generation` row. It is *deployed* once all live workers of the
+service report it. Before then, a retried message could still fail on an old worker. `check` records that moment in
+`Generation.deployed_at`.
 
-Any other build may be free of an error, including an older one. So each check gives the groups that have eligible
-letters a *build retry* on the deployed build. `build_retries.sql` defines which letters are eligible, and `window`
-decides when the retry stops. A build without a name retries nothing.
+A different build may not have the bug that caused a letter, even if it is an older build after a rollback. So `check`
+also starts a *build retry*, which is a recovery run, for each group that has eligible letters. `build_retries.sql`
+defines which letters are eligible, and `window` decides when the retry stops. A build without a name retries nothing.
+
+Builds come from two places: this project's own queue workers, for which `Generation.source` is "", and the workers of
+other sources, such as Celery services.
 """
 
 import json
@@ -51,20 +54,20 @@ STAGGER_SECONDS = 5.0
 MAX_STAGGER_SECONDS = 3600.0
 SLOW_SCAN_SECONDS = 2.0
 SLOW_SCAN_PAUSE = 20
-"""A slower search for letters to retry is followed by a pause of this many times its duration."""
+"""If a search for letters takes over `SLOW_SCAN_SECONDS`, the next waits for this multiple of the search's duration."""
 MAX_NAME_LENGTH = 200
 MAX_SOURCE_BUILDS = 50
-"""How many builds of one source a check registers. New builds come first, and the others take turns."""
+"""The maximum number of builds of one source that `check` registers. New builds go first, then the least recent."""
 MAX_RELEASE_BATCHES = 100
 
 
 def check() -> int:
-    """Record which builds are deployed, end the waits for them, and start the recoveries that they allow.
+    """Record which builds are deployed, release the letters that were held for a new build, and start retries.
 
     Safe to call concurrently. If a check is interrupted, the next one continues its work.
 
     Returns:
-        The number of runs started.
+        The number of build retries started, plus 1 if any letters are recovered because they now have a handler.
     """
     live: dict[int, Build] = {}
     for build in heartbeat.get_live_builds():
@@ -118,7 +121,7 @@ def _register_source_builds() -> None:
          WHERE number <= %s ORDER BY first_id
     """  # noqa: S608 - built from constants
     for source, build in fetch_all(sql, [MAX_SOURCE_BUILDS]):
-        # One row at a time, so that this cannot deadlock with a roll-up.
+        # Upsert one row at a time, to avoid a deadlock with the job that updates the groups and also writes these rows.
         Generation.objects.bulk_create(
             [Generation(source=source, service=source, build=build)],
             update_conflicts=True,
@@ -128,17 +131,20 @@ def _register_source_builds() -> None:
 
 
 def _get_unsettled_sources() -> set[str]:
-    """Return the sources that may have more workers than the live ones."""
+    """Return the sources that may have workers which are not reporting, so that their current build is uncertain."""
     # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
     reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
     unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True).distinct())
-    # Workers whose token has ended cannot report their build, but still run tasks.
+    # Workers whose token has expired or been revoked cannot report their build, but still run tasks.
     unsettled.update(SourceToken.objects.refused().values_list("source", flat=True))
     return unsettled
 
 
 def _release_refused(unsettled: Collection[str]) -> None:
-    """Release the letters that needed a build. This comes first, so that the retry after the deploy includes them."""
+    """Release the letters that a worker refused to run, if their source has since deployed another build.
+
+    Sources in `unsettled` are left out. Call this before starting the build retries, so that those include the letters.
+    """
     try:
         for _ in range(MAX_RELEASE_BATCHES):
             if not refusals.release_deployed(except_sources=unsettled):
@@ -150,15 +156,18 @@ def _release_refused(unsettled: Collection[str]) -> None:
 
 
 def _list_project_builds(live: Mapping[int, Build]) -> list[int]:
-    """Return the ids of the live builds of this project that no service is still rolling out."""
+    """Return the ids of this project's live builds whose rollout is complete. `live` maps ids to builds.
+
+    A rollout is incomplete while any service runs that build alongside another build.
+    """
     builds_per_service = Counter(build.service for build in live.values())
-    # A retry is for a build by name, whichever service handles its letters.
+    # Compare names across services, because a build retry is for a build name, whichever service handles its letters.
     rolling = {build.name for build in live.values() if builds_per_service[build.service] > 1}
     return [pk for pk, build in live.items() if build.name not in rolling]
 
 
 def _list_source_builds(unsettled: Collection[str]) -> list[int]:
-    """Return the id of the build of each source whose live workers all run one."""
+    """Return the `Generation` id of each source's current build, if all its live workers run that build."""
     summaries = summarize_workers()
     ids: list[int] = []
     for source, connector in load_all_connectors().items():
@@ -170,7 +179,10 @@ def _list_source_builds(unsettled: Collection[str]) -> list[int]:
 
 @transaction.atomic
 def _mark_deployed(current: QuerySet[Generation]) -> None:
-    """Mark builds as deployed, with the earlier ones that they have overtaken. Locked rows wait for the next check."""
+    """Set `deployed_at` on the `current` builds, and on any earlier builds of the same services that lack it.
+
+    Rows that another transaction has locked are left for the next check.
+    """
     successors = current.filter(
         source=OuterRef("source"), service=OuterRef("service"), first_seen_at__gte=OuterRef("first_seen_at")
     )
@@ -180,7 +192,10 @@ def _mark_deployed(current: QuerySet[Generation]) -> None:
 
 
 def _retry_by_policy(build: str, source: str) -> int:
-    """Start the retries that policies ask for on a deployed build, and return their number."""
+    """Start a build retry for each group that has letters to retry on `build`. Return the number of runs started.
+
+    `source` is "" for a build of this project. Nothing is started unless a policy has `retries_after_deploy`.
+    """
     generations = Generation.objects.filter(build=build, source=source)
     policies = RecoveryPolicy.objects.filter(retries_after_deploy=True)
     if source:
@@ -205,6 +220,7 @@ def _retry_by_policy(build: str, source: str) -> int:
 
 
 def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str) -> int:
+    """Start a build retry for each group, at intervals of `STAGGER_SECONDS`. Return the number of runs started."""
     if not group_ids:
         return 0
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, generation_source=source)

@@ -1,4 +1,9 @@
-"""Cancel the queued recoveries of automation when the recovery schedule is disabled."""
+"""Cancel the automatic recoveries that are still queued when a user switches automatic recovery off.
+
+Automatic recovery is switched off by disabling its Celery beat entry, the recovery schedule. The dispatcher would
+notice that at its next step, but a worker might run a queued message first. So a change that is saved through
+django-celery-beat is handled at once, by a signal receiver.
+"""
 
 from typing import Any
 
@@ -13,7 +18,10 @@ from queues.setup.migrating import is_migrated
 
 
 def after_schedule_change(**_: Any) -> None:
-    """Handle a change in django-celery-beat's admin. The dispatcher notices any other, but a drainer could be first."""
+    """Withdraw the queued automatic recoveries if the recovery schedule is disabled.
+
+    This receives `post_save` for django-celery-beat's `PeriodicTasks`, which is saved whenever a beat entry changes.
+    """
     if is_recovery_enabled() or not is_migrated("deadletters", DEFAULT_DB_ALIAS):
         return
     with transaction.atomic():
@@ -21,4 +29,5 @@ def after_schedule_change(**_: Any) -> None:
         is_automatic = Q(has_gate=True) | Q(kind=RunKind.BUILD_RETRY)
         for run in RecoveryRun.objects.filter(is_automatic, finished_at=None).order_by("pk").select_for_update():
             store.withdraw_items(run.pk)
-        cancel_unwanted_recoveries(is_schedule_enabled=False)  # A run can end before its messages have left.
+        # Runs that have already ended may still have messages in a queue.
+        cancel_unwanted_recoveries(is_schedule_enabled=False)

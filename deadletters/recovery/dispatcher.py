@@ -43,21 +43,23 @@ log = get_logger(__name__)
 IS_DUE = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
 MAX_ITEMS_PER_STEP = 1_000
 MAX_IDLE_GATES = 5
-"""After `dispatch_runs` has found this many closed gates idle, it only steps those that are known to have work.
+"""Limits the idle runs with a closed gate that one call of `dispatch_runs` checks.
 
-Hundreds of gates can stay closed for hours, so they take turns to be checked.
+After this many, a run with a closed gate gets a step only if it is known to have work. Hundreds of gates can stay
+closed for hours, so they take turns to be checked.
 """
 MIN_WAKEUP_SECONDS = 0.5
-"""Shortest interval between the steps of a rate-limited run. Its bucket holds a second of tokens, so none are lost."""
+"""The shortest wake-up delay of a rate-limited run. It costs no throughput, because tokens accumulate for a second."""
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
 
 
 CountCache = dict[UUID, ItemCounts]
+"""The latest item counts of each run, by run id."""
 
 
 def dispatch_runs(seconds: float) -> bool:
-    """Advance the due runs in turn until all are idle. Return True if `seconds` passed first."""
+    """Advance the due runs in turn, for up to `seconds`. Return True if time ran out before all of them were idle."""
     deadline = time.monotonic() + seconds
     idle: list[RecoveryRun] = []
     cache: CountCache = {}
@@ -72,7 +74,7 @@ def dispatch_runs(seconds: float) -> bool:
 
 
 def _may_have_work(idle: list[RecoveryRun]) -> Q:
-    """Match the runs that are worth a step, given the runs that have already turned out to be `idle`."""
+    """Return a filter for the runs that may still have work. `idle` lists the runs already found to have none."""
     is_not_idle = ~Q(pk__in=[run.pk for run in idle])
     idle_gates = [run for run in idle if run.is_gate_closed]
     if len(idle_gates) < MAX_IDLE_GATES:
@@ -94,9 +96,9 @@ def _lock_due_runs() -> QuerySet[RecoveryRun]:
 
 @transaction.atomic
 def _dispatch_next(idle: list[RecoveryRun], cache: CountCache) -> bool:
-    """Step the run that has waited longest, and add it to `idle` if it had no work.
+    """Take one step of the run that has waited longest, and add the run to `idle` if it had no work.
 
-    Return False if no run could be locked. Unlike the result of `_step`, True does not mean that the run made progress.
+    Return True if there was a run to step, whether or not it made progress. Return False if no run could be locked.
     """
     run = (
         _lock_due_runs()
@@ -156,7 +158,11 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
 
 
 def continue_stopping(run: RecoveryRun) -> None:
-    """Skip a batch of the items of a locked run that has a stop reason, and end the run once none are left."""
+    """Take one step towards ending a locked run that has a stop reason.
+
+    Each call skips a batch of the waiting items, and withdraws the sent items that are blocked or scheduled for later.
+    The run becomes `STOPPED` once none are left.
+    """
     has_more = _withdraw_awaiting_eta(run)
     store.withdraw_blocked_items(run.pk)
     has_more |= store.skip_waiting_items(run.pk) == store.SKIP_BATCH_SIZE
@@ -180,6 +186,7 @@ def _load_plan_or_stop(run: RecoveryRun) -> Plan | None:
 
 
 def _start(run: RecoveryRun, plan: Plan) -> None:
+    """Skip the run's older duplicates where that applies, choose its canaries, and mark it as running."""
     if plan.duplicates == Duplicates.NEWEST:
         duplicates.skip_older(run, plan)
     elif run.is_build_retry:
@@ -189,9 +196,9 @@ def _start(run: RecoveryRun, plan: Plan) -> None:
 
 
 def _may_automate(run: RecoveryRun) -> bool:
-    """Return True if an automatic run may send now: no policy is being changed, and the schedule is enabled.
+    """Return True if an automatic run may send now: no policy is being changed, and automatic recovery is on.
 
-    If the schedule is disabled, also withdraw the run's queued recoveries, so that their items wait again.
+    If automatic recovery is switched off, also withdraw the run's queued recoveries, so that their items wait again.
     """
     if not try_share_policies():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
@@ -204,7 +211,7 @@ def _may_automate(run: RecoveryRun) -> bool:
 
 
 def _withdraw_awaiting_eta(run: RecoveryRun) -> bool:
-    """Withdraw a batch of the recoveries of a stopping run that wait for their ETA. Return True if more remain."""
+    """Cancel a batch of the run's queued recoveries whose Celery ETA is in the future. Return True if more remain."""
     items = store.get_items_with_eta(run).filter(delayed_until__gt=Now())
     letters = runs.select_recovering(run).filter(current_item_id__in=items.values("pk"))
     if cancellation := cancel_recoveries(letters.exclude(last_event=Event.CANCEL)):
@@ -236,6 +243,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
 
 
 def _step_without_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Stop the run, finish it, end its canary phase or send more items, depending on its `counts`."""
     if reason := counts.get_stop_reason(run, plan):
         store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
@@ -251,6 +259,7 @@ def _step_without_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
 
 
 def _step_open_gate(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Close the gate of a policy's run, return its skipped letters to the scheduler, or send more items."""
     if gate.should_close(run, plan, counts):
         gate.close(run, counts)
         return True
@@ -269,9 +278,10 @@ def _finish_run(run: RecoveryRun, counts: ItemCounts) -> bool:
 
 
 def end_canary(run: RecoveryRun) -> None:
-    """End the canary phase of a locked run, unless the canaries are incomplete or have failed.
+    """End the canary phase of a locked run, so that it goes on to its other letters.
 
-    The run normally goes on to its other letters. If a canary might have failed unnoticed, the run is paused instead.
+    Do nothing if too few canaries have an outcome, or if the run has a reason to stop. If a canary might have failed
+    unnoticed (see `waits.may_hide_failure`), pause the run instead.
     """
     plan = Plan.from_json(run.plan)
     may_hide_failure = waits.may_hide_failure(run)
@@ -290,9 +300,10 @@ def end_canary(run: RecoveryRun) -> None:
 
 
 def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:
-    """Return True once unconfirmed canaries have had time to fail again, and their connectors have checked for that.
+    """Return True if the run has waited long enough to see whether its unconfirmed canaries fail again.
 
-    Stops the run if a connector has still not completed an import after the plan's timeout.
+    A connector that polls must also have imported the failures of that period. If it has not done so within the plan's
+    timeout, the run gets a stop reason. See `waits.get_observation`.
     """
     wait = waits.get_observation(run, plan)
     if wait and wait.connector and wait.until and database_now() > wait.until:
@@ -316,7 +327,7 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     send_items = patching.send_items if run.patch else store.send_items
     sent_by_source, skipped = send_items(run, plan, limit)
     sent = sum(sent_by_source.values())
-    if skipped and not sent:  # Thousands may have been held. Skip them at once, not a window at a time.
+    if skipped and not sent:  # Thousands of letters may be held. Skip them in bulk, not a few in each step.
         skipped += store.skip_rejected_items(run.pk, plan)
     counts.waiting -= sent + skipped
     counts.in_flight += sent
@@ -329,7 +340,11 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
 
 
 def _available_tokens(run: RecoveryRun, rate: float) -> float:
-    """Return the level of the run's token bucket, which starts at one and holds up to one second of `rate`."""
+    """Return how many letters the rate limit allows now. `rate` is in letters per second.
+
+    The limit is a token bucket, which starts with one token. It holds at most one second's worth of tokens, or one
+    token if `rate` is below 1.
+    """
     if run.rate_refilled_at is None:
         return 1.0
     elapsed = max((database_now() - run.rate_refilled_at).total_seconds(), 0.0)

@@ -1,7 +1,13 @@
-"""Send only the newest of a run's identical calls, and close the others once it has succeeded.
+"""Send only the newest of a run's identical calls, and close the older letters once the newest has succeeded.
 
-Identical calls have the same `RecoveryItem.call_id`. The older ones are skipped when the run starts, and their letters
-stay open unless the newest succeeds. The caller of each function has locked the run.
+Letters are identical calls if they would run the same task with the same arguments. Their items then have the same
+`call_id`. There are two phases:
+
+1. Before sending, `skip_older` or `skip_older_periodic` marks the older items as skipped. Their letters stay open.
+2. When the newest has been recovered, `close_older` gives up the older letters as its duplicates.
+
+The caller of each function must have locked the run. In the SQL, `OFFSET 0` and `LATERAL (... LIMIT 1)` make PostgreSQL
+look up each letter by its key, instead of using a join.
 """
 
 from collections import defaultdict
@@ -22,12 +28,13 @@ from queues.db import execute, fetch_all
 BATCH_SIZE = 1_000
 LOCK_TIMEOUT_SECONDS = 2
 
+# `r.rejection` says why the letter of item `i` may not be sent, such as 'held' or 'changed'. It is NULL if it may.
 _REJECTION_SQL = """
 LATERAL deadletters_get_rejection(
         i.dead_letter_id, i.cycle, i.row_version, %(include_held)s, %(confirmed_at)s, 'manual', NULL, now()) r
 """
 
-# Keeps the newest item of each call waiting, but prefers a letter that would not be rejected when it is sent.
+# Skips all waiting items of each call except one: the newest whose letter may be sent, or else simply the newest.
 _SKIP_OLDER_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -42,7 +49,9 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1)) AND (state = 'waiting') IS TRUE
 """  # noqa: S608 - built from constants
 
-# A policy's run gains letters as it goes. A letter that has failed may be sent again, so it still replaces older ones.
+# Skips a waiting item of a periodic task if the run has a newer letter of the same call (`rank > 1`), or if it has
+# recovered that call with a message sent after the item's letter failed (`has_run_since`). A newer letter that has
+# failed again still counts while it is scheduled for another recovery.
 _SKIP_OLDER_PERIODIC_SQL = f"""
 WITH ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -60,7 +69,8 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', e
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1 OR has_run_since)) AND (state = 'waiting') IS TRUE
 """  # noqa: S608 - built from constants
 
-# Selects the skipped duplicates whose call has succeeded. A success only replaces letters that failed before its send.
+# Selects the skipped duplicates whose call has been recovered. `newest` is the id of the recovered letter. A duplicate
+# is left out if it first failed after that letter was sent, because the success does not cover the later failure.
 _SUPERSEDED_SQL = """
 SELECT item_id, dead_letter_id, newest::uuid
   FROM (SELECT item_id, dead_letter_id, state,
@@ -76,6 +86,8 @@ SELECT item_id, dead_letter_id, newest::uuid
  LIMIT %s
 """
 
+# Sets the final reason of each skipped duplicate: 'duplicate_closed' if its letter may be given up, and otherwise
+# 'held', 'changed' or 'gone' (deleted).
 _SET_REASON_SQL = f"""
 UPDATE deadletters_recovery_items i
    SET reason = coalesce((
@@ -96,17 +108,21 @@ class CloseResult(Enum):
 
 
 def skip_older(run: RecoveryRun, plan: Plan) -> None:
-    """Leave one item of each call waiting."""
+    """Skip the older items among the run's identical calls, so that only one item of each call is sent."""
     execute(_SKIP_OLDER_SQL, {"run": run.pk, "include_held": plan.include_held, "confirmed_at": run.confirmed_at})
 
 
 def skip_older_periodic(run: RecoveryRun) -> None:
-    """Skip the older of an automatic run's identical calls, but only for tasks that beat has sent."""
+    """Skip the older items among the run's identical calls, but only for periodic tasks, which Celery beat sends."""
     execute(_SKIP_OLDER_PERIODIC_SQL, [run.pk])
 
 
 def close_older(run: RecoveryRun) -> CloseResult:
-    """Give up a batch of the letters whose call has succeeded, except those that are held or have changed."""
+    """Give up a batch of the run's skipped duplicates, because an identical call has been recovered.
+
+    A letter stays as it is if it is held, has changed since the run selected it, or names its arguments differently
+    from the recovered letter. The item's `reason` records the result.
+    """
     has_duplicates = run.items.filter(state=ItemState.SKIPPED, reason=Decision.DUPLICATE).exists()
     rows = fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE]) if has_duplicates else []
     if not rows:
@@ -131,7 +147,9 @@ def close_older(run: RecoveryRun) -> CloseResult:
     entries = []
     identical_item_ids = list(set(item_ids) - differing_item_ids)
     params = {"items": identical_item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
-    if run.is_build_retry:  # Its letters had no hold but that of their limit when it selected them.
+    # A build retry also selects letters that are held because they have reached their policy's limit, so that hold must
+    # not keep them open. A hold of their group since the run was created still does.
+    if run.is_build_retry:
         params |= {"include_held": True, "confirmed_at": run.created_at}
     for letter_id, reason in fetch_all(_SET_REASON_SQL, params):
         if reason == ItemReason.DUPLICATE_CLOSED:
@@ -146,7 +164,11 @@ def close_older(run: RecoveryRun) -> CloseResult:
 
 
 def _have_same_names(first: str, second: str) -> bool:
-    """Return False if two releases named a position differently, so that equal arguments may be different calls."""
+    """Return True if two letters have the same parameter name at each position for which both have a name.
+
+    Each argument is a letter's stored parameter names, such as "user, order_id". Any text after ";" is ignored. If a
+    deploy has renamed or reordered the parameters, equal arguments may no longer mean the same call.
+    """
     first_names = first.partition(";")[0].split(", ")
     second_names = second.partition(";")[0].split(", ")
     pairs = zip(first_names, second_names, strict=False)

@@ -60,9 +60,9 @@ log = get_logger(__name__)
 
 ACTOR = Actor(name="schedule")
 MAX_CANDIDATES = 20
-"""The most items that one step tries as its canary. It tries the next if a letter has been held or changed."""
+"""The maximum number of items that one step tries as its canary. An item is passed over if it is held or changed."""
 MAX_BACKOFFS_ENDED = 5_000
-"""The most letters whose backoff one success ends. Any others wait until their backoff ends."""
+"""When a gate opens, at most this many letters become due at once. Any others wait until their backoff ends."""
 MAX_OTHER_OUTCOMES = 1_000
 """How many of the latest outcomes of all runs are searched for a success in the gate's group."""
 
@@ -76,7 +76,7 @@ _HAS_DELIVERED_CANARY = Exists(
     _RUN_ITEMS.filter(sent_at__gte=OuterRef("waiting_since"), state__in=[ItemState.RECOVERED, ItemState.REDELIVERED])
 )
 HAS_CANARY_WORK = Q(_HAS_WAITING_ITEM, _IS_CANARY_DUE) | Q(_HAS_DELIVERED_CANARY)
-"""Matches the runs whose closed gate has a canary due, or may open because a canary is recovered or unconfirmed."""
+"""Matches the runs with a closed gate that have work: a canary is due, or a canary is recovered or unconfirmed."""
 
 
 def step(run: RecoveryRun, plan: Plan) -> bool:
@@ -157,14 +157,17 @@ def _has_letters_to_send(run: RecoveryRun) -> bool:
 
 
 def _will_be_added_again() -> Q:
-    """Match the items that have ended without a success, and whose letters the scheduler will add again."""
+    """Return a filter for the failed or timed-out items whose letters are scheduled to join the run again."""
     letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), current_item_id=OuterRef("pk"))
     scheduled = letters.filter(recovery_status=OPEN, due_since__isnull=False).exclude(next_recovery_at=None)
     return Q(Exists(scheduled), state__in=[*FAILED, ItemState.TIMED_OUT])
 
 
 def _finish(run: RecoveryRun) -> bool:
-    """End a run that has nothing left to send, or prepare its end. Return False if the run has to wait."""
+    """Finish a run that has nothing left to send, after returning its skipped letters to the scheduler.
+
+    Return True if that made progress, and False if the run has to stay active for now.
+    """
     if return_or_hold_letters(run):
         return True  # The next step handles the next batch.
     if _has_unreturned_letters(run) or _awaits_unconfirmed_canary(run) or _awaits_duplicates(run):
@@ -175,12 +178,15 @@ def _finish(run: RecoveryRun) -> bool:
 
 
 def _has_unreturned_letters(run: RecoveryRun) -> bool:
-    """Return True if a skipped letter has yet to be returned to the scheduler, as happens while it is locked."""
+    """Return True if a skipped letter has not been returned to the scheduler yet, perhaps because it is locked."""
     return run.items.filter(NOT_RETURNED_TO_SCHEDULER, state=ItemState.SKIPPED).exists()
 
 
 def _awaits_unconfirmed_canary(run: RecoveryRun) -> bool:
-    """Return True if an unconfirmed canary may still come back as a letter, which this run must then try again."""
+    """Return True if the run must stay active because an unconfirmed canary may still turn out to have failed.
+
+    The canary would then come back as a letter, which this run must try again.
+    """
     canaries_without_failure = _get_unconfirmed_canaries(run).filter(~_has_failed_as_new_letter())
     canaries_before_deadline = run.get_canaries().filter(deadline_at__gt=Now())
     return canaries_without_failure.exists() and canaries_before_deadline.exists()
@@ -204,10 +210,10 @@ def _awaits_duplicates(run: RecoveryRun) -> bool:
 
 
 def _has_succeeded(run: RecoveryRun, now: datetime) -> bool:
-    """Return True if a letter that was sent since the gate closed has succeeded, as far as its source can tell.
+    """Return True if a letter that was sent since the gate closed has succeeded, so that the gate may open.
 
-    An unconfirmed canary counts at once for the outbox. For any other source, it counts after it has had time to fail
-    again.
+    A canary whose consumer does not report results is only unconfirmed. For the outbox, that counts as a success at
+    once. For any other source, it counts once the canary has had time to fail again and has not.
     """
     if run.get_canaries().filter(state=ItemState.RECOVERED).exists() or _has_other_success(run):
         return True
@@ -241,10 +247,11 @@ def _has_passed_observation(canaries: QuerySet[RecoveryItem], source: str, now: 
 
 
 def _has_failed_as_new_letter() -> Exists:
-    """Match the items whose message has failed again without its recovery token, and so has become a new letter.
+    """Return a filter for the items whose message has failed again, but was imported as a separate letter.
 
-    The new letter has the same digest and source, was imported after the recovery, and has inherited the count in
-    `recovery_attempts`.
+    That happens if the message comes back without its recovery token, which links it to the original letter. The new
+    letter is recognised by having the same source and message digest, an import time after the recovery, and a
+    `recovery_attempts` count that it has inherited.
     """
     copies = DeadLetter.objects.alias(
         digest=KT("origin__digest"), imported_at=Cast(KT("origin__imported_at"), DateTimeField())
@@ -352,13 +359,13 @@ def add_letters(run: RecoveryRun, decisions: Mapping[UUID, LetterDecision]) -> N
 
 
 def return_skipped_to_scheduler(run: RecoveryRun) -> bool:
-    """Return a batch of skipped letters, except duplicates, to the scheduler. The result is True if there were any."""
+    """Hand a batch of skipped letters, except duplicates, back to the scheduler. Return True if there were any."""
     skipped_items = run.items.filter(state=ItemState.SKIPPED).exclude(reason=Decision.DUPLICATE)
     return _return_to_scheduler(skipped_items) > 0
 
 
 def return_or_hold_letters(run: RecoveryRun) -> int:
-    """Return a batch of the skipped letters of an ending run to the scheduler. The result is the size of the batch.
+    """Hand a batch of an ending run's skipped letters back to the scheduler, and return the size of the batch.
 
     If a user has stopped the run, hold its letters instead. Otherwise the scheduler would start another run for them.
     """
@@ -368,7 +375,11 @@ def return_or_hold_letters(run: RecoveryRun) -> int:
 
 
 def _hold_letters(run: RecoveryRun) -> int:
-    """Hold a batch of the letters that a stopped run has sent, or that would start the next run of its group."""
+    """Hold a batch of letters after a user has stopped their run, and return their number.
+
+    This covers the letters that the run is still recovering, and all letters of its group and source that are scheduled
+    for automatic recovery.
+    """
     scheduled = _select_group_letters(run).filter(recovery_status=OPEN, next_recovery_at__isnull=False)
     held_ids: list[UUID] = []
     for selection in (runs.select_recovering(run), scheduled):
@@ -415,14 +426,15 @@ def _record(run: RecoveryRun, action: str, **values: object) -> None:
 
 
 def _is_at_gate() -> Q:
-    """Match the letters that have joined a gate and have not left it."""
+    """Return a filter for the letters that have joined a gate and have not left it."""
     return Q(Func("next_recovery_at", "due_since", function="deadletters_has_joined_gate", output_field=BooleanField()))
 
 
 def _join_gate(run: RecoveryRun, letters: DeadLetterQuerySet) -> None:
-    """Let locked letters wait for up to `MAX_WAIT`. The scheduler then holds those that are still waiting.
+    """Mark locked letters as waiting at the gate, by postponing the scheduler's next check of them.
 
-    `MAX_WAIT` starts again after the run or the source has been paused, or the schedule disabled.
+    That check comes `MAX_WAIT` after a letter became due, and holds the letter if it is still waiting. The period
+    starts again after the run or the source has been paused, or automatic recovery has been switched off.
     """
     now = database_now()
     interrupted_at = now if run.state == RunState.PAUSED else run.interrupted_at
@@ -435,7 +447,10 @@ def _join_gate(run: RecoveryRun, letters: DeadLetterQuerySet) -> None:
 
 
 def _leave_gate(letter_ids: set[UUID]) -> set[UUID]:
-    """Make letters due for the scheduler at once, unless they are locked. Return the ids that are not at the gate."""
+    """Make letters leave the gate, so that the scheduler checks them at once.
+
+    A letter that another transaction has locked stays at the gate. Return the ids of all the other letters.
+    """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     locked = letters.filter(_is_at_gate()).select_for_update(skip_locked=True)
     locked_ids = list(locked.values_list("pk", flat=True))
@@ -445,5 +460,5 @@ def _leave_gate(letter_ids: set[UUID]) -> set[UUID]:
 
 
 def _mark_returned(item_ids: list[UUID]) -> int:
-    """Make items stop matching `NOT_RETURNED_TO_SCHEDULER`, and return their number."""
+    """Record that these items' letters were returned to the scheduler, by clearing `sends_left`. Return the count."""
     return RecoveryItem.objects.filter(pk__in=item_ids).update(sends_left=None)

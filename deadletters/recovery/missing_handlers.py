@@ -20,7 +20,10 @@ QUERY_TIMEOUT_SECONDS = 30
 
 @transaction.atomic
 def start_recovery() -> int:
-    """Make the oldest `BATCH_ROWS` eligible letters due, and return their number."""
+    """Schedule the recovery of letters that had no handler and now have one, and return their number.
+
+    One call takes the oldest `BATCH_ROWS` letters. It returns 0 if another process holds the scheduler's lock.
+    """
     if not scheduler.try_lock():
         return 0
     worker_timeout = timedelta(seconds=conf().instance_timeout_seconds)

@@ -1,7 +1,7 @@
-"""Skip the letters of a run that have notes, and hold them for inspection.
+"""Skip the letters of a run that have notes, and hold them for inspection. This is the plan option `skip_noted`.
 
-A note such as "Paid by phone" can mean that a message must never run. If the letter stayed open, the next policy or
-deploy would send it.
+A note such as "Paid by phone" can mean that a message must never run. Skipping is not enough: if the letter stayed
+open, a policy or the next deploy could still send it.
 """
 
 from collections.abc import Sequence
@@ -25,9 +25,10 @@ BATCH_SIZE = 1_000
 
 
 def skip_and_hold(run_id: UUID, actor: Actor, reason: str) -> int:
-    """Skip the waiting items of a locked run whose letters or subjects have a note. Return their number.
+    """Skip the waiting items of a locked run whose letters or subjects have a note, and hold those letters.
 
-    Each hold is audited with `actor` and `reason`. The letters stay locked until the transaction ends.
+    Return the number of skipped items. Each hold is audited with `actor` and `reason`. The letters stay locked until
+    the transaction ends.
     """
     letter_ids = sorted({row.dead_letter_id for row in fetch_all(NOTED_ITEMS_SQL, {"run": run_id})})
     skipped = 0
@@ -40,23 +41,28 @@ def skip_and_hold(run_id: UUID, actor: Actor, reason: str) -> int:
 
 
 def _hold_letters(letter_ids: Sequence[UUID], actor: Actor, reason: str) -> None:
-    """Hold the unfinished letters, except those that an operator has held, given up or is recovering."""
+    """Hold unresolved letters for inspection, and cancel their automatic recoveries.
+
+    A letter is left alone if an operator has already held it individually, given it up, or is recovering it.
+    """
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
     list(letters.locked().values_list("pk"))
     has_own_hold = Q(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
     letters = letters.exclude(has_own_hold).exclude(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED)
 
-    # A policy or a deploy may have sent a letter while the operator was reading the review.
+    # A policy or a deploy may have sent a letter while the operator was reading the run's preview.
     automatic_items = RecoveryItem.objects.filter(pk=OuterRef("current_item_id")).exclude(run__kind=RunKind.MANUAL)
     cancellation = cancel_recoveries(letters.filter(Exists(automatic_items)))
     if cancellation:
         cancel_unwanted_recoveries()  # Later letters of their streams must not overtake them.
-    # A hold for inspection would end with the outcome of the recovery, so these get an operator's hold.
+    # If it was too late to cancel a recovery, its outcome would clear a hold for inspection. Such letters get an
+    # operator's hold instead, which lasts until it is released.
     too_late = letters.filter(pk__in=cancellation.too_late)
     too_late.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
 
     held_ids = apply_event(letters.values_list("pk", flat=True), Event.HOLD, HoldReason.INSPECT)
-    # The hold of a restore has precedence, but `after-restore --release` ends it for all letters at once.
+    # A letter that was held after a database restore has kept the reason `RESTORED`. Replace that reason, because the
+    # command `after-restore --release` releases all such letters at once.
     letters.filter(pk__in=held_ids, hold_reason=HoldReason.RESTORED).update(hold_reason=HoldReason.INSPECT)
 
     entries = []

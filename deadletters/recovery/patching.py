@@ -1,6 +1,8 @@
-"""Edit the letters of a run with its JSON Patch.
+"""Apply a run's JSON Patch (RFC 6902) to the payload of each letter that the run sends.
 
-A letter is edited in the transaction that sends it, so the letters that a run never sends stay as they are.
+An operator can attach a patch to a run, for example to correct a field in many payloads. `dry_run` previews its effect.
+`send_items` replaces `store.send_items` for such a run. It edits a letter in the transaction that sends it, so the
+letters that the run never sends stay as they are. A letter that the patch does not fit is skipped.
 """
 
 import time
@@ -33,7 +35,7 @@ from queues.models import Source
 MAX_ITEMS_PER_STEP = 20
 """Each letter uses up to three subtransactions, and PostgreSQL slows down above 64 in one transaction."""
 STEP_SECONDS = 2
-"""A step starts no further letter after this time. Masking a hostile payload can take seconds."""
+"""`send_batch` starts no further letter after this time, because masking one malicious payload can take seconds."""
 LOCK_TIMEOUT_SECONDS = 2
 DRY_RUN_LETTERS = 100
 DRY_RUN_SECONDS = 2
@@ -45,7 +47,7 @@ class DryRun:
     """The effect of a patch on the first `checked` waiting letters of a run.
 
     Attributes:
-        operations: The result of `Patch.describe`.
+        operations: A description of each operation of the patch.
         unchanged: Letters that already have the patched content. They are sent without an edit.
         skipped: (translated reason, count) for the letters that the patch does not fit.
         diffs: (letter id, masked diff) for the first few changed letters.
@@ -93,15 +95,19 @@ def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
 
 
 def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
-    """Edit and send up to `limit` items of a locked run. The result is that of `store.send_items`.
+    """Edit and send up to `limit` items of a locked run. Return the number sent by source, and the number skipped.
 
-    A stream has one letter in flight at a time. If that letter fails again, its successors have not been edited.
+    Only one letter of each stream is in flight at a time. So if that letter fails again, the later letters of its
+    stream have not been edited yet.
     """
     return send_batch(run, plan, store.choose_items(run, plan, min(limit, MAX_ITEMS_PER_STEP)))
 
 
 def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
-    """Edit and send the given waiting items, of which no two have the same stream."""
+    """Edit and send the given waiting items. Return the number sent to each source, and the number skipped.
+
+    The items must belong to different streams. Any that are not reached within `STEP_SECONDS` keep waiting.
+    """
     if not store.lock_groups(item_ids):
         return {}, 0
     patch = Patch(run.patch)
@@ -126,7 +132,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
 
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
-    """Lock letters in id order, omitting any that another transaction keeps locked."""
+    """Lock letters in id order, and return them by id. Omit any that stay locked for `LOCK_TIMEOUT_SECONDS`."""
     fields = ("source_table", "origin", "cycle", "row_version")
     letters = DeadLetter.objects.filter(pk__in=letter_ids).only(*fields).order_by("pk")
     try:
@@ -141,13 +147,19 @@ def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
 def _edit_and_send(
     run: RecoveryRun, plan: Plan, patch: Patch, item: RecoveryItem, letter: DeadLetter | None
 ) -> dict[str, int]:
-    """Edit and send one letter. Raises `PatchMismatch` if it was not sent, so that the caller rolls back the edit."""
+    """Edit and send the letter of one item, and return the number of letters sent to each source.
+
+    `letter` is None if it has been deleted or could not be locked.
+
+    Raises:
+        PatchMismatch: The item must be skipped. The caller rolls back the edit, and records the exception's reason.
+    """
     if letter is None:
         exists = DeadLetter.objects.filter(pk=item.dead_letter_id).exists()
         raise PatchMismatch(ItemReason.LOCKED if exists else ItemReason.GONE)
 
-    # A letter that changed after the snapshot is rejected below, with a more specific reason. An item that waits again
-    # after a pause was edited when it was first sent.
+    # Two kinds of item are not edited. If `sent_at` is set, the item was edited and sent before, and then withdrawn by
+    # a pause. If the letter has changed since the snapshot, `store.send_batch` skips the item with a specific reason.
     if item.sent_at is None and letter.cycle == item.cycle and letter.row_version == item.row_version:
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
         result, encoded = _apply(patch, letter, payload, versions.get_parameters(letter.pk))
@@ -159,6 +171,7 @@ def _edit_and_send(
             except ValidationError as error:
                 payload_error = error.error_dict["payload"][0]
                 raise PatchMismatch(ItemReason(payload_error.code or "")) from error
+            # The edit has raised the letter's version. Keep the item in step, or it would be skipped as changed.
             RecoveryItem.objects.filter(pk=item.pk).update(row_version=F("row_version") + 1)
 
     sent, skipped = store.send_batch(run, plan, [item.pk])
@@ -169,6 +182,13 @@ def _edit_and_send(
 
 
 def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) -> tuple[PatchResult, EncodedPayload]:
+    """Apply `patch` to a letter's payload in memory. Return the result, and the new payload encoded for storage.
+
+    `parameters` has the names of the task's positional arguments. Only a letter from another system has an `origin`.
+
+    Raises:
+        PatchMismatch: The letter may not be edited in this way, the patch does not fit, or the result is too large.
+    """
     if letter.source_table == Source.PERSPECTIVE:
         raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
     if letter.origin and letter.origin.get("is_read_only"):

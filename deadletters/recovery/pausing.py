@@ -1,7 +1,10 @@
-"""Pause and resume all recovery. `lifecycle/pauses.py` describes the rows.
+"""Pause and resume all recovery, for some sources or for every source.
 
-A pause withdraws the recoveries that are still queued. Their letters then wait in a run or for their policy, so
-resuming only has to end the pause. `Withdrawals.need_attention` counts the exceptions.
+A pause is a `SourcePause` row for one user and source. `lifecycle/pauses.py` reads and describes these rows.
+
+Pausing also withdraws the recoveries that are still queued. Their letters normally go back to waiting in a run or for
+their policy, so they are sent again after `resume` without further action. `Withdrawals.need_attention` counts the
+letters that an operator has to recover again.
 """
 
 from collections import defaultdict
@@ -67,7 +70,12 @@ class Withdrawals:
 
 @dataclass(frozen=True, kw_only=True)
 class Result:
-    """The result of a pause or a resume. `is_changed` is false for a repeat, and `message` is meant for the user."""
+    """The result of `pause` or `resume`.
+
+    Attributes:
+        is_changed: False if no pause was added or ended, for example because the request was repeated.
+        message: A translated summary for the user.
+    """
 
     is_changed: bool
     message: str
@@ -76,7 +84,9 @@ class Result:
 
 @transaction.atomic
 def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result:
-    """Send no letter of these sources until they are resumed. A repeat by the same user keeps the first reason.
+    """Pause the recovery of these sources until `resume`, and withdraw their recoveries that are still queued.
+
+    If the same user has already paused a source, that pause keeps its original reason.
 
     Args:
         user: The acting user.
@@ -116,10 +126,15 @@ def pause(*, user: Any, sources: Sequence[str] = (), reason: str = "") -> Result
 def resume(
     *, user: Any, sources: Sequence[str] = (), reason: str = "", force: bool = True, seen_at: datetime | None = None
 ) -> Result:
-    """End the pauses that `pause` makes with the same arguments. The message names any sources that stay paused.
+    """End the pauses of recovery for these sources. The result's message names any sources that stay paused.
 
-    Without `force`, the pauses of other users remain, so that a deploy script cannot end an emergency pause.
-    `seen_at` is the start of the newest pause that the user has seen. Later pauses remain, even with `force`.
+    Args:
+        user: The acting user.
+        sources: The same names that were passed to `pause`. To end a pause of all sources, pass no names.
+        reason: A comment for the audit log.
+        force: Also end the pauses of other users. A deploy script can pass False, so that it does not end an operator's
+            emergency pause.
+        seen_at: The start of the newest pause that the user has seen. Later pauses remain, even with `force`.
 
     Raises:
         PermissionDenied: The user may not recover the letters of these sources.
@@ -160,11 +175,16 @@ def describe(source_tables: Collection[str]) -> str:
 
 
 def _describe_for_audit(source_tables: Collection[str]) -> str:
-    return "*" if ALL_SOURCES in source_tables else ", ".join(sorted(source_tables))  # Not translated, and complete.
+    """Return the names of the paused sources for the audit log, without translating or shortening them."""
+    return "*" if ALL_SOURCES in source_tables else ", ".join(sorted(source_tables))
 
 
 def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
-    """Check the permission. Return the actor, and the `SourcePause.value` of each source to pause or resume."""
+    """Check that `user` may recover the sources in `names`. Return the actor and those sources' stored names.
+
+    Without `names`, the result has every source that the user may recover. For a user whose permission is not limited,
+    that is the single value `ALL_SOURCES`.
+    """
     if not names:
         allowed = set(get_allowed_sources(user, permissions.RECOVER).names or ()) - {ALL_SOURCES}
         actor = authorize(user, permissions.RECOVER, sources=allowed or None)
@@ -173,13 +193,16 @@ def _authorize(user: Any, names: Sequence[str]) -> tuple[Actor, set[str]]:
     actor = authorize(user, permissions.RECOVER, sources=tables)
     if "" in tables or any(table != make_storable(table) for table in tables):
         raise field_error("sources", _("must each name one source"))
-    if INBOX in tables:  # A broker's letter is recovered into the inbox.
+    if INBOX in tables:  # The `BROKER` letters were rejected on their way to the inbox, and are recovered into it.
         return actor, tables | {BROKER}
     return actor, tables
 
 
 def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
-    """Withdraw up to `MAX_CANCELLED` queued recoveries of paused sources. `timeouts.sweep` withdraws any others."""
+    """Withdraw the queued recoveries of those `sources` that are paused.
+
+    One call withdraws at most `MAX_CANCELLED` recoveries. The periodic `timeouts.sweep` withdraws the rest.
+    """
     paused = get_paused_sources()
     if not paused:
         return Withdrawals()
@@ -192,18 +215,21 @@ def withdraw_queued(sources: Collection[str] = (ALL_SOURCES,)) -> Withdrawals:
 
 
 def withdraw_returned(*, letter_ids: Sequence[UUID], **_kwargs: Any) -> None:
-    """Receive the signal `recoveries_returned`, and withdraw those recoveries if their source is paused.
+    """Withdraw recoveries whose messages are back in their queue after an attempt, if their source is paused.
 
-    A recovery that was already running when the pause began therefore gets no further attempt.
+    This receives the signal `recoveries_returned`. It keeps a recovery that was already running when the pause began
+    from getting another attempt.
     """
     _withdraw(letter_ids)
 
 
 def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
-    """Withdraw the letters' recoveries that are paused and still queued.
+    """Withdraw the recoveries of these letters, if they are still queued and their source is paused.
 
-    If an operator sent a letter and no run has it now, start a run that sends it after the pause. Return the number of
-    withdrawn recoveries, and how many of them an operator must start again.
+    Most letters then wait in their run or for their policy. If an operator had sent a letter and no run would send it
+    again, start a run that does so after the pause.
+
+    Return the number of withdrawn recoveries, and how many of them an operator must start again.
     """
     rows = []
     for start in range(0, len(letter_ids), CANCEL_BATCH_ROWS):
@@ -221,7 +247,10 @@ def _withdraw(letter_ids: Sequence[UUID]) -> tuple[int, int]:
 
 
 def _start_run(letter_ids: Sequence[UUID], actor: Actor, *, ignore_eta: bool) -> int:
-    """Start a run that sends withdrawn letters again, unless they change first. Return its number of waiting items."""
+    """Start a run that sends withdrawn letters again after the pause, and return its number of waiting items.
+
+    The run skips any letter that changes in the meantime.
+    """
     plan = Plan(
         canary=0,
         ramp=0,
@@ -232,7 +261,8 @@ def _start_run(letter_ids: Sequence[UUID], actor: Actor, *, ignore_eta: bool) ->
     )
     scope = Letters(ids=letter_ids)
     run_id = services.start_automatic(kind=RunKind.MANUAL, scope=scope, plan=plan, by=actor, reason=RUN_REASON)
-    assert run_id is not None  # Only build retries can be duplicates.
+    assert run_id is not None  # `start_automatic` returns None only for a build retry.
     store.update_run(run_id, confirmed_at=Now())
-    snapshot.take_snapshot(RecoveryRun.objects.get(pk=run_id))  # Now, so that the run notices any later hold.
+    # Take the snapshot now, so that the run skips any letter that is held from now on.
+    snapshot.take_snapshot(RecoveryRun.objects.get(pk=run_id))
     return runs.count_waiting(run_id)

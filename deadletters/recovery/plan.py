@@ -24,7 +24,7 @@ MAX_RAMP = 1_000.0
 MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
 MAX_COUNTED = 10**9
-"""Bounds the limits up to which a run counts its successes. See `Plan.get_success_limit`."""
+"""An upper bound on the results of `Plan.get_success_limit` and `Plan.get_successes_per_failure`."""
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
 
 
@@ -43,7 +43,8 @@ class Plan:
     Attributes:
         canary: Letters to try first; 0 for no canary and no window. A canary gets a single attempt, so a handler that
             is still broken is detected without waiting for retries.
-        ramp: The factor by which the window grows when all its letters succeed; 0 opens it fully after the canary.
+        ramp: The growth factor of the window. With 4, a window of 5 letters becomes 20 once they have all succeeded.
+            With 0, the window is `in_flight` as soon as the canaries have passed.
         rate: Maximum letters per second, or None for no limit.
         in_flight: Maximum letters sent without an outcome. Keeps the run from starving live messages.
         stop_failures: Minimum number of failures for an automatic stop, or None to never stop.
@@ -54,12 +55,12 @@ class Plan:
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         skip_noted: Skip and hold letters that have a note, or whose subject has one, when the run is confirmed.
-        by_name: For letters with one of `refused_signatures`, let the worker move the arguments, so that they keep
-            their stored parameter names.
-        by_position: Send letters with one of `refused_signatures` without their parameter names, so that the worker
-            passes the arguments in their stored order.
-        refused_signatures: The task signatures of the letters whose arguments a worker has refused. They are stored
-            when the run starts, because sending a letter removes its refusal.
+        by_name: Pass positional arguments under the parameter names that were stored with the letter, even if the
+            task now has its parameters in another order. Applies only to the letters in `refused_signatures`.
+        by_position: Pass positional arguments in their stored order, whatever the task now calls its parameters.
+            Applies only to the letters in `refused_signatures`.
+        refused_signatures: Identifies the letters whose arguments a worker has refused, by source, task and parameter
+            names. `services.start` stores the list, because sending a letter removes the record of its refusal.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -121,6 +122,7 @@ class Plan:
         return asdict(self) | {"starts_at": self.starts_at.isoformat() if self.starts_at else None}
 
     def is_in_canary(self, run: RecoveryRun) -> bool:
+        """Return True if `run` is in its canary phase: the plan has canaries, and the run has not passed them yet."""
         return self.canary > 0 and not run.has_passed_canary
 
     def get_window(self, succeeded: int) -> int:
@@ -130,16 +132,26 @@ class Plan:
         return min(self.canary + int((self.ramp - 1) * succeeded), self.in_flight)
 
     def get_success_limit(self) -> int:
-        """Return a number of successes at which the window has stopped growing, so that counting can stop."""
+        """Return a number of successes that is enough to pass the canary phase and to open the window fully.
+
+        More successes would not change the window, so a large run can stop counting them at this number.
+        """
         to_open_window = self.in_flight / (self.ramp - 1) if self.ramp > 1 else 0
         return math.ceil(min(max(self.canary, to_open_window), MAX_COUNTED)) + 1
 
     def get_successes_per_failure(self) -> int:
-        """Return a number of successes for each failure that keeps the stop rule from applying."""
+        """Return a number of successes per failure that is enough to keep the failure rate below `stop_share`.
+
+        For example, this is 5 for a `stop_share` of 0.2.
+        """
         return math.ceil(min(1 / self.stop_share, MAX_COUNTED))
 
     def should_stop(self, *, failed: int, completed: int, is_canary: bool) -> bool:
-        """Return True if the stop rule applies. A completed canary is judged by its failure rate alone."""
+        """Return True if `failed` failures among `completed` outcomes are enough to stop the run.
+
+        The failure rate must reach `stop_share`, and the number of failures must reach `stop_failures`. With
+        `is_canary`, the outcomes are those of the run's canaries, and the failure rate alone decides.
+        """
         if self.stop_failures is None or not failed:
             return False
         if failed / completed < self.stop_share:

@@ -1,4 +1,8 @@
-"""Preview a prepared run: the letters that it would send, and the risks of sending them now."""
+"""Preview a prepared run: the letters that it would send, and the risks of sending them now.
+
+An operator reads the preview before starting the run. Start at `build_preview`. Each section has its own query and
+timeout (see `_load`), so a slow query costs only that section.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -127,7 +131,13 @@ class Breakdown:
 
 @dataclass(frozen=True, kw_only=True)
 class Risk:
-    """A reason not to start the run now. `count` is the number of letters affected, or None if the check failed."""
+    """A reason why an operator might not want to start the run now.
+
+    Attributes:
+        key: A key of `_RISK_LABELS`, which also provides the `title` and `description`.
+        count: The number of letters affected, or None if the check for this risk failed.
+        names: Details to list with the description, such as the names of the affected tasks or queues.
+    """
 
     key: str
     title: str
@@ -138,9 +148,11 @@ class Risk:
 
 @dataclass(frozen=True, kw_only=True)
 class Preview:
-    """A run's preview. A section that failed or timed out is None.
+    """The summary of a prepared run's letters and risks. A section is None if its query failed or timed out.
 
-    `scan_limit` is set if the preview covers only that many of the run's letters.
+    Attributes:
+        call_choices: The ways in which the operator can pass arguments that a worker has refused, such as by name.
+        scan_limit: The number of letters that were examined, if the run has more than that. Otherwise None.
     """
 
     breakdowns: Sequence[Breakdown] | None
@@ -165,6 +177,7 @@ class Preview:
 
     @property
     def may_have_refusals(self) -> bool:
+        """True if a worker has refused the arguments of a letter, or if not every letter was examined."""
         return bool(self.scan_limit) or any(risk.key == "refused" for risk in self.risks)
 
 
@@ -201,7 +214,10 @@ def load_notes(run: RecoveryRun, page: int = 1) -> RunNotes | None:
 
 
 def count_expected(run: RecoveryRun) -> int | None:
-    """Return the preview's number of expected errors, or None if the run is not ready or the query has failed."""
+    """Count the run's letters whose error is expected, because the Celery task lists it in `throws`.
+
+    Return None if the run is not in the state `READY`, or if the query fails.
+    """
     if run.state != RunState.READY:
         return None
     affected = _load(risks.find_expected, run.pk)
@@ -209,7 +225,10 @@ def count_expected(run: RecoveryRun) -> int | None:
 
 
 def count_identical_calls(run: RecoveryRun) -> IdenticalCalls | None:
-    """Return the preview's identical calls, or None if the run is not ready or the query has failed."""
+    """Count the run's letters that would call the same task with the same arguments.
+
+    Return None if the run is not in the state `READY`, or if the query fails.
+    """
     if run.state != RunState.READY:
         return None
     return _load(queries.count_identical_calls, run.pk)
@@ -221,7 +240,10 @@ def _load(query: Callable[..., T], *args: Any) -> T | None:
 
 
 def _find_call_choices(run_id: UUID) -> list[CallChoice]:
-    """Return the ways to pass the arguments that workers have refused, from one letter for each signature."""
+    """Return the choices for passing arguments that a worker has refused, such as by name or by position.
+
+    Letters with the same source, task and parameter names share their choices, so only one of them is read.
+    """
     choices: list[CallChoice] = []
     for row in queries.find_refused_signatures(run_id):
         choices.extend(get_call_choices(get_letter(row.letter_id)))
@@ -229,6 +251,7 @@ def _find_call_choices(run_id: UUID) -> list[CallChoice]:
 
 
 def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
+    """Yield the numbers of the run's letters by source, by task, and by destination or perspective."""
     has_perspectives = any(row.source == PERSPECTIVES for row in type_counts)
     target_title = _("Perspective or destination") if has_perspectives else _("Destination")
     for title, attribute in ((_("Source"), "source"), (_("Task"), "type"), (target_title, "target")):
@@ -244,10 +267,10 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
 def _find_risks(
     run_id: UUID, type_counts: Sequence[TypeCount], errors: Sequence[ErrorCount] | None, now: datetime
 ) -> Iterator[Risk]:
-    """Yield each risk that affects a letter, or whose check has failed. A failed check has None in `results`."""
+    """Yield each risk that affects at least one letter, and each risk whose check has failed."""
     task_risks = _load(risks.find_task_risks, run_id)
     failed_task_risks = dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])
-    results = {
+    results = {  # None means that the check has failed.
         "handled_before": _load(risks.find_handled_before, run_id),
         "scheduled": _load(risks.find_scheduled, run_id, now),
         "expected": _load(risks.find_expected, run_id),

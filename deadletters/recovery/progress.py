@@ -23,7 +23,7 @@ DISPLAY_ORDER = (
 )
 
 MIN_SEGMENT_WIDTH = 3
-"""In SVG units. Keeps one failure in 100,000 visible."""
+"""The minimum width of a meter's segment, in SVG units, so that even one failure in 100,000 is visible."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,9 +50,10 @@ class Progress:
 
     @classmethod
     def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
+        """Build the progress of `run` from its item `counts` by state, and the number of canaries in its plan."""
         state = "starting" if run.state == RunState.READY and run.starts_at else run.state
         if run.is_build_retry and canary:
-            canary = MAX_BUILD_CANARIES
+            canary = MAX_BUILD_CANARIES  # A build retry replaces failed canaries, up to this number.
         closes_duplicates = (run.plan or {}).get("duplicates") == "newest"
         return cls(
             state=state,
@@ -78,12 +79,12 @@ class Progress:
 
     @property
     def ended(self) -> int:
-        """Items in a final state."""
+        """The number of items that are neither waiting nor in flight."""
         return self.total - self.waiting - self.in_flight
 
     @property
     def completed(self) -> int:
-        """Items that were recovered, redelivered, failed or timed out."""
+        """The number of items that were sent, and are now recovered, unconfirmed, failed or timed out."""
         return self.ended - self.counts.get(ItemState.SKIPPED, 0)
 
     @property
@@ -110,7 +111,8 @@ class Progress:
         if self.is_waiting_for_canary:
             text = _("Waiting for the error to clear")
         elif self.canary:
-            timed_out = self.counts.get(ItemState.TIMED_OUT, 0)  # Other letters may have replaced these.
+            # Leave out the canaries that timed out, because the run may have sent other letters in their place.
+            timed_out = self.counts.get(ItemState.TIMED_OUT, 0)
             size = min(self.canary, self.total - timed_out - self.counts.get(ItemState.SKIPPED, 0))
             text = _("Canaries: %(count)s of %(total)s completed") % {
                 "count": f"{min(self.completed - timed_out, size):,}",
@@ -142,8 +144,9 @@ class Progress:
         return ". ".join(sentences)
 
     def seconds_left(self, *, rate: float | None, elapsed: float) -> float | None:
-        """Estimate the remaining time from the rate limit or the speed so far, whichever is slower.
+        """Estimate the remaining seconds from the rate limit or the speed so far, whichever is slower.
 
+        `rate` is the limit in letters per second, if any, and `elapsed` is the run's duration so far in seconds.
         Returns None if there is no basis for an estimate.
         """
         remaining = self.waiting + self.in_flight
@@ -157,7 +160,7 @@ class Progress:
 
 @dataclass(frozen=True, kw_only=True)
 class MeterSegment:
-    """The segment for one item state. Coordinates are strings so that templates do not localise them."""
+    """The part of a `Meter` for one item state. Coordinates are strings so that templates do not localise them."""
 
     state: str
     label: str
@@ -178,7 +181,10 @@ class Meter:
 
 
 def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
-    """Lay out a meter for item counts by state. Narrow segments are widened at the expense of the others."""
+    """Lay out a stacked bar with one segment for each item state in `counts`.
+
+    A segment is at least `MIN_SEGMENT_WIDTH` wide, and the larger segments shrink to make room.
+    """
     counts = {state.value: counts[state] for state in DISPLAY_ORDER if counts.get(state)}
     total = sum(counts.values())
     narrow = {state for state, count in counts.items() if count * width < MIN_SEGMENT_WIDTH * total}
@@ -204,7 +210,10 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
 
 
 def format_duration(seconds: float) -> str:
-    """Format a duration in the largest unit that fits at least twice, as in "90 min" or "3 d". Must match times.js."""
+    """Format a duration in the largest unit that fits at least twice, as in "90 min" or "3 d".
+
+    `times.js` formats durations in the browser, and must give the same results.
+    """
     units = (("d", 86_400), ("h", 3_600), ("min", 60))
     unit, size = next(((unit, size) for unit, size in units if seconds >= 2 * size), ("s", 1))
     return format_time_unit(f"{int(seconds / size + 0.5):,}", unit)  # round() would round a half to even.

@@ -1,4 +1,9 @@
-"""Keep a restored backup from repeating the work that was done after it was taken."""
+"""Prevent work from being repeated after the database has been restored from a backup.
+
+A letter that is open in the backup may have been recovered after the backup was taken, and recovering it again would
+repeat its work. `hold_backup` therefore holds every unresolved letter. Once an operator has checked them,
+`release_backup` ends those holds. Operators run both through the command `dead_letters after-restore`.
+"""
 
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -20,7 +25,7 @@ MAY_HAVE_RUN = "This letter may have been recovered after that backup was taken.
 
 
 class RestoreResult(NamedTuple):
-    """The numbers of held letters and stopped runs, and what became of the recoveries in the backup."""
+    """The result of `hold_backup`: the numbers of held letters and stopped runs, and the cancelled recoveries."""
 
     held: int
     stopped: int
@@ -28,9 +33,15 @@ class RestoreResult(NamedTuple):
 
 
 def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
-    """Stop the runs, and hold the unresolved letters and the future letters of the tasks that were running.
+    """Stop all recovery runs, and hold and annotate every unresolved letter, after a database restore.
 
-    Each batch is its own transaction, and the call can be repeated.
+    Celery tasks that the backup shows as running may have finished since. They are flagged, so that their letters are
+    also held if the tasks are later found to be lost.
+
+    Each batch is its own transaction, and it is safe to call this function again.
+
+    Raises:
+        PermissionDenied: `user` may not triage the letters of all sources, or may not stop one of the runs.
     """
     actor = log.authorize(user, permissions.TRIAGE)
     TaskDelivery.objects.running().update(is_restored=True)
@@ -48,13 +59,20 @@ def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
             log.record_many(entries, actor=actor, action="hold_restored", reason=reason)
         held += len(ids)
         cancellation |= result
-    # The note also reaches whoever ends another hold of the letter.
+    # A letter may also be held for another reason. The note warns the operator who releases that hold.
     triage_unresolved(user=user, action="note", changes={"text": f"{RESTORED} {MAY_HAVE_RUN}"})
     return RestoreResult(held, len(run_ids), Cancellation(cancellation.withdrawn, cancellation.too_late))
 
 
 def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
-    """End the holds whose reason is `restored`. Return their number, and how many of those letters are still held."""
+    """Release the letters that `hold_backup` has held.
+
+    Returns:
+        The number of letters that were released, and how many of those are still held for another reason.
+
+    Raises:
+        PermissionDenied: `user` may not recover the letters of all sources.
+    """
     actor = log.authorize(user, permissions.RECOVER)
     released = still_held = 0
     for letters in _split_into_batches(

@@ -1,8 +1,8 @@
 """Keep a run from sending a call while an identical call may still be running.
 
 A call may be running if it is in flight, or if its *outcome is unknown*: the recovery has ended, for example with a
-timeout, but its message may have reached a consumer that has not reported a result. The SQL function
-`deadletters_awaits_outcome` tells from a recovery token whether that report is missing.
+timeout, but its message may have reached a consumer that has not reported a result. A *recovery token* is the row that
+tracks one such message, and the SQL function `deadletters_awaits_outcome` tells whether its result is still missing.
 
 `RawSQL` accepts only positional parameters, so each subquery is returned together with its parameters. `OFFSET 0` keeps
 PostgreSQL from flattening a subquery into a join, so that it looks up each row by its key.
@@ -23,10 +23,11 @@ Subquery = tuple[str, list[UUID | None]]
 
 
 def has_no_running_call(run: RecoveryRun) -> RawSQL:
-    """Match the items of `run` for which no identical call is in flight or has an unknown outcome.
+    """Return a filter for the items of `run` for which no identical call is in flight or has an unknown outcome.
 
-    Calls in flight are read from both items and letters. Only the item has the call of a letter that a patch has
-    changed. Only the letter shows a recovery that has no run, or whose item has timed out.
+    Calls in flight are read from both the items and the letters, because each table misses some. If a patch has edited
+    a letter, only its item still has the original `call_id`. If a recovery has no run, or its item has timed out, only
+    the letter shows that it is still under way.
     """
     unknown_calls_sql, params = _select_unknown_calls(run)
     sql = f"""
@@ -59,8 +60,8 @@ def _select_unknown_calls(run: RecoveryRun) -> Subquery:
 def _select_own_unknown_calls(run: RecoveryRun) -> Subquery:
     """Select the calls with an unknown outcome that `run` itself has sent. They stay blocked until the run ends.
 
-    The outcome of an item is unknown after a timeout, or after a refusal whose token shows that the message may have
-    been published.
+    An item's outcome is unknown if the item has timed out. It is also unknown if the recovery was refused, but its
+    token shows that the message may have been published anyway.
     """
     sql = """
         SELECT i.call_id FROM deadletters_recovery_items i
@@ -81,10 +82,13 @@ def _select_recent_unknown_calls(run: RecoveryRun) -> Subquery:
 
     The recovery may belong to any run, or to none. The query yields NULL for a letter with another status.
 
-    The `NOT EXISTS` clause lets an operator override this block. If `run` is a manual run that selected the letter
-    after its recovery had ended, the operator has acknowledged the letter's warnings by starting the run. The block
-    remains if the run has skipped the letter because of a warning, or if a warning still has the restriction
-    'in_flight', which no run may override.
+    The `NOT EXISTS` clause leaves out a letter if an operator has accepted the risk of repeating its call. That is so
+    if all of these are true:
+
+    - `run` is a manual run that selected the letter after its recovery had ended. By starting the run, the operator has
+      acknowledged the letter's warnings.
+    - The run has not skipped the letter because of a warning.
+    - The letter has no warning with the restriction 'in_flight', which no run may override.
     """
     sql = f"""
         SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l

@@ -80,10 +80,12 @@ def _process_batch(*, requested_only: bool) -> int:
 
 
 def process_letters(letter_ids: Sequence[UUID], now: datetime) -> None:
-    """Decide what happens to each letter, and act on the decision. The caller must lock them and hold `try_lock`.
+    """Apply the policies to letters, and act on each decision.
 
     A letter that is due under its policy joins the policy's run, and "Retry now" letters get a run of their own. For
     any other letter, the decision is saved, which may hold or reschedule it.
+
+    The caller must have locked the letters, and have taken the scheduler's lock with `try_lock`.
     """
     decisions = decide(letter_ids, now=now)
     due = {letter_id: decision for letter_id, decision in decisions.items() if decision.is_due(now)}
@@ -131,9 +133,10 @@ def _lock_or_start_run(group_id: UUID, source: str, now: datetime) -> RecoveryRu
 
     scope = Matching(filters=LetterFilter(group=str(group_id), source=get_filter_value(source)))
     run_id = services.start_automatic(kind=RunKind.SCHEDULE, scope=scope, plan=Plan(), by=gate.ACTOR, group_id=group_id)
-    assert run_id is not None  # Only build retries can be duplicates.
+    assert run_id is not None  # `start_automatic` returns None only for a build retry.
     # The run starts as RUNNING and takes no snapshot of its scope, because policies may cover only some of its letters.
-    # Its gate starts closed (`waiting_since`), and replaces the canary phase of other runs (`has_passed_canary`).
+    # Its gate starts closed (`waiting_since`). The gate sends its own canaries, so the run skips the usual canary phase
+    # (`has_passed_canary`).
     RecoveryRun.objects.filter(pk=run_id).update(
         state=RunState.RUNNING,
         sources=[source],

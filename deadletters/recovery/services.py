@@ -1,11 +1,11 @@
-"""Recovery run services, used by views, the admin, the CLI and the scheduler.
+"""Prepare, start, pause, resume and stop recovery runs.
 
 An operator's run takes two steps. `prepare` creates the run, whose *snapshot* fixes the list of its letters. After the
 operator has seen the preview, `start` confirms the run. Only then does the dispatcher send letters.
 
 A function that takes a `user` checks the recover permission for the run's sources, changes the run and writes an audit
-entry in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a `ValidationError` for the field
-"state" if the run's state does not allow the action.
+entry with `reason`, all in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a
+`ValidationError` for the field "state" if the run's state does not allow the action.
 """
 
 from dataclasses import replace
@@ -57,8 +57,15 @@ MAX_REASON_LENGTH = 1_000
 def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None, destination: str = "") -> UUID:
     """Create a run that selects its letters and then waits for `start`. Return its id.
 
-    The run skips the letters of sources that the user may not recover. If the user may recover none of the letters,
-    `PermissionDenied` is raised. For `destination`, see `set_destination`.
+    Args:
+        user: The acting user. The run skips the letters of sources that this user may not recover.
+        scope: The letters to recover, by their ids or by a filter.
+        reason: A comment, which is stored on the run and in the audit log.
+        group_id: The group to which the run belongs. The default is the group in the scope's filter, if any.
+        destination: A queue to send the letters to, as in `set_destination`.
+
+    Raises:
+        PermissionDenied: The user may recover none of the letters.
     """
     sources = get_allowed_sources(user, permissions.RECOVER)
     if not sources.is_all and user.has_perm(permissions.RECOVER):  # The permission is limited to some sources.
@@ -103,7 +110,21 @@ def start_automatic(
     starts_at: datetime | None = None,
     reason: str = "",
 ) -> UUID | None:
-    """Create a run that needs no confirmation. Return its id, or None if the group is being retried on this build."""
+    """Create a run that starts without an operator's confirmation. No permission is checked.
+
+    Args:
+        kind: The trigger of the run.
+        scope: The letters to recover.
+        plan: The run's options.
+        by: The actor who is shown as having started the run.
+        group_id: The group to which the run belongs, if any.
+        generation: The name of the build, for a build retry.
+        starts_at: The start time, or None to start immediately.
+        reason: A comment, which is stored on the run.
+
+    Returns:
+        The run's id, or None if it is a build retry and the group already has an unfinished retry on that build.
+    """
     try:
         with transaction.atomic():
             run = _create_run(
@@ -146,10 +167,12 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
 def set_destination(
     *, user: Any, run_id: UUID, destination: str, reason: str = "", row_version: int | None = None
 ) -> None:
-    """Choose one of the source's known queues for all letters of a prepared run, or remove the choice with "".
+    """Send all letters of a prepared run to the queue `destination`, or to their own queues if it is "".
 
-    The run selects its letters again, because it has skipped those without a destination. No letter changes until it
-    is sent. Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
+    The destination must be a known queue of the run's source. The run takes its snapshot again, because the previous
+    snapshot skipped the letters that had no destination. No letter changes until it is sent.
+
+    Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
     """
     authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
     _actor, run = _lock_unstarted(user, run_id, row_version)
@@ -177,14 +200,19 @@ def start(
 ) -> None:
     """Start a prepared run, immediately or at `plan.starts_at`.
 
-    `count` is the number of letters that the user expects to send, and is required above `CONFIRM_ABOVE`.
-    A run with a patch or a destination also requires the permission to edit payloads. `acknowledge_warnings` says that
-    the user has read `RecoveryRun.warnings`.
+    Args:
+        user: The acting user, who also needs the permission to edit payloads if the run has a patch or a destination.
+        run_id: The id that `prepare` returned.
+        plan: The run's options.
+        reason: A comment. If it is empty, the run keeps the reason that was given to `prepare`.
+        count: The number of letters that the user expects to send. Required for more than `CONFIRM_ABOVE` letters.
+        row_version: The run's `row_version` when the user saw the preview, or None to skip that check.
+        acknowledge_warnings: The user has read `RecoveryRun.warnings`, and wants to send those letters anyway.
 
     Raises:
-        ValidationError: `count` is missing or wrong, there are unacknowledged warnings ("has_warnings"), or the plan
-            depends on a success that its source cannot confirm.
-        StaleChange: `row_version` is given and the run has changed since that version.
+        ValidationError: `count` is missing or wrong, there are unacknowledged warnings (code "has_warnings"), or an
+            option of the plan cannot apply to the run's letters.
+        StaleChange: The run has changed since `row_version`.
     """
     actor, run = _lock_unstarted(user, run_id, row_version)
     if run.patch or run.destination:
@@ -223,7 +251,10 @@ def _check_count(count: int | None, waiting: int) -> None:
 
 
 def _count_to_skip(run_id: UUID, plan: Plan) -> int:
-    """Count the letters that the run is expected to skip. Return 0 if its preview is truncated."""
+    """Count the waiting letters that the run will probably skip, because they are changed, held or still running.
+
+    Return 0 if the run is too large for the preview's queries to examine every letter.
+    """
     if preview.is_truncated(run_id):
         return 0
     unsendable = preview.count_unsendable(run_id)
@@ -248,7 +279,8 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
 def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
     """Continue a paused run.
 
-    If the run has paused itself, its canary counts as passed, unless the run now has a reason to stop.
+    A run pauses itself if its canaries might have failed unnoticed. Resuming such a run ends its canary phase, unless
+    the run now has a reason to stop.
     """
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.PAUSED:
@@ -267,13 +299,17 @@ def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
 
 @transaction.atomic
 def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | None = None) -> None:
-    """Let a run continue instead of waiting for its start time, the observation of its canary, or outcomes.
+    """Let a run continue at once, instead of waiting. The effect depends on the wait that `get_wait` reports:
 
-    Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
-    such canaries, and the run never passes its canary because of them. A policy's run sends its next canary,
-    if a letter is due. Canaries that may not return still pause the run.
+    - A run that waits for its start time starts now.
+    - A policy's run that waits for an error to clear sends its next canary, if a letter is due.
+    - A run that waits to see whether unconfirmed canaries fail again ends its canary phase. It still pauses if those
+      canaries might have failed unnoticed.
+    - If the run waits for outcomes, the items in flight time out. They count neither as failures nor as successes, so
+      the run replaces any canaries among them with other letters.
 
-    `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
+    `seen_at` is when the user saw the wait. A wait that began later, and letters that were sent later, are not
+    affected.
     """
     actor, run = _authorize_and_lock(user, run_id)
     wait = get_wait(run)
@@ -298,8 +334,13 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
 def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
     """End a run, started or not. Waiting letters are skipped, and recoveries that are still queued are withdrawn.
 
-    A policy's run holds its letters. A run that has already ended can be stopped while it has queued messages. It
-    keeps its state and stop reason.
+    Stopping a policy's run also holds its letters, because the scheduler would otherwise start another run for them.
+
+    A run that has already ended can still be stopped while it has queued messages. That only withdraws the messages,
+    and does not change the run's state or stop reason.
+
+    Returns:
+        The letters whose recoveries were withdrawn, and those for which it was too late.
     """
     actor, run = _authorize_and_lock(user, run_id, allow_queued=True)
     cancellation = cancel_recoveries(runs.select_recovering(run))  # First, because letters are locked before items.
@@ -315,7 +356,11 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
 
 
 def describe_unconfirmed_calls(run: RecoveryRun) -> str:
-    """Name the sources in which nothing would confirm the success of a run's calls, or return "" if there are none."""
+    """Return the names of the run's sources whose consumers do not confirm a success, or "" if there are none.
+
+    Only sources with waiting items that have a `call_id` count. The run cannot close older duplicates in those sources,
+    because it would never learn that the newest call has succeeded.
+    """
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
     with_receipts = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
     unconfirmed = set(run.sources or ()) - with_receipts - {INBOX, BROKER, PERSPECTIVES}
@@ -373,7 +418,10 @@ def _authorize_and_lock(user: Any, run_id: UUID, *, allow_queued: bool = False) 
 
 
 def _lock_unstarted(user: Any, run_id: UUID, row_version: int | None) -> tuple[Actor, RecoveryRun]:
-    """Check the permission, and lock a run that awaits its start and still has `row_version`, if that is given."""
+    """Check the permission, and lock a run that is prepared but has not been started.
+
+    Raise `StaleChange` if `row_version` is given and is not the run's current version.
+    """
     actor, run = _authorize_and_lock(user, run_id)
     if not run.awaits_start:
         raise _state_error(_("The run is not ready, or has already been started."), "not_ready")
@@ -389,7 +437,8 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
     # The run gives up the older ones among identical calls, which is a triage action.
     authorize(user, permissions.TRIAGE, sources=run.sources)
 
-    # A Celery task without a call ID, such as a member of a chord, is known to be a call of its own.
+    # Letters are compared by `call_id`. A Celery task without one, such as a member of a chord, is known to have no
+    # duplicates. For any other letter without one, that is unknown.
     is_celery_task = Q(origin__contains={"message_format": CELERY_FORMAT}, origin__isnull=False)
     items_without_call_id = run.items.filter(state=ItemState.WAITING, call_id=None)
     letters = DeadLetter.objects.filter(pk__in=items_without_call_id.values("dead_letter_id"))
@@ -403,9 +452,13 @@ def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
 
 
 def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
-    """Return the task signatures that workers have refused, and to which `by_name` or `by_position` applies.
+    """Return the signatures of the letters to which the plan's option `by_name` or `by_position` applies.
 
-    Raises `ValidationError` if the option would apply to none of the letters that the run sends.
+    A signature is a letter's source, task and stored parameter names. The option applies to a signature if a worker has
+    refused the arguments of one of the run's letters that has it.
+
+    Raises:
+        ValidationError: The option would apply to none of the letters that the run sends.
     """
     option = "by_name" if plan.by_name else "by_position"
     rows = [row for row in preview.find_refused_signatures(run_id) if plan.by_position or row.fits_by_name]

@@ -1,7 +1,8 @@
 """Take a run's *snapshot*: turn its scope into a fixed list of items, before anything is sent.
 
 The *scope* describes the letters, by their ids, a filter or a build. Each selected letter gets one item, whose position
-orders the sending. The item stores the letter's version, so that the run can skip a letter that changes later.
+orders the sending. The item stores the letter's version (`cycle` and `row_version`), so that the run can skip a letter
+that changes later. Start reading at `take_snapshot`. A policy's run has no fixed list, and uses `add_letters` instead.
 """
 
 import json
@@ -30,10 +31,11 @@ from queues.db import execute, fetch_all, fetch_value
 MAX_ITEMS = 1_000_000
 TIMEOUT_SECONDS = 120
 MAX_FINGERPRINTS = 100
-"""Fingerprints stored on a run without a group, so that group pages can find the run."""
+"""A run without a group stores up to this many error fingerprints, so that the pages of its groups can find it."""
 MAX_WARNINGS = 100
 
-# Create an item for each selected letter. Return their number, and those of their sources that the run may send.
+# Creates an item for each selected letter. Returns the number of letters, and their sources, without the sources that
+# the user may not recover. It has three steps:
 #   letters   reads the letters, and decides which ones are skipped from the start.
 #   numbered  gives them their positions. Tasks that are scheduled for later come last.
 #   inserted  writes the items.
@@ -122,7 +124,8 @@ SELECT coalesce(max(last.position %% %(tried)s), 0)
         WHERE i.run_id = %(run)s AND i.state = s.state AND i.position < bound) last
 """
 
-# Make the items of a policy's run wait again, with the current version of their letters. See `gate` for such runs.
+# Makes the items of a policy's run wait again, with the current version of their letters. See `gate` for such runs.
+# The parameter `counts` is a JSON object that maps each letter id to its remaining sends.
 _WAIT_AGAIN_SQL = """
 UPDATE deadletters_recovery_items i
    SET (cycle, row_version, call_id) = (
@@ -136,8 +139,8 @@ UPDATE deadletters_recovery_items i
  WHERE i.dead_letter_id = ANY (%(letters)s::uuid[]) AND (i.run_id = %(run)s AND i.state <> 'sent') IS TRUE
 """
 
-# The waiting items whose letters have warnings. `blocking` has those warnings that need an acknowledgement, which are
-# all but the notices. It is NULL if there are none.
+# Selects the waiting items whose letters have warnings. `blocking` has the warnings that an operator must acknowledge,
+# which are all except those of the class 'notice'. It is NULL if there are none.
 _WARNED_ITEMS_SQL = """
     SELECT i.item_id, i.dead_letter_id, w.warnings, w.blocking
       FROM deadletters_recovery_items i
@@ -161,6 +164,7 @@ SELECT warning, min(dead_letter_id::text)::uuid AS letter_id,
  ORDER BY bool_or(warning = ANY (blocking)) IS NOT TRUE, count(*) DESC, 1 LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
+# Skips the items that have a blocking warning outside `allowed`.
 # `a <@ b` is true if the array b contains every element of a.
 _SKIP_WARNED_SQL = f"""
 UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, ended_at = now()
@@ -169,7 +173,7 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, en
 
 
 def take_snapshot(run: RecoveryRun) -> None:
-    """Create the items of a locked run, in queue order, and mark the run ready. Waits for no locks on letters.
+    """Create the items of a locked run, in queue order, and mark the run as ready. Waits for no locks on letters.
 
     If the scope is invalid, empty, too large or too slow to query, the run ends with a stop reason instead.
     """
@@ -207,9 +211,10 @@ def take_snapshot(run: RecoveryRun) -> None:
 
 
 def add_letters(run: RecoveryRun, sends_left: Mapping[UUID, int]) -> None:
-    """Add letters to a policy's run. The caller has locked the run and the letters.
+    """Add letters to a policy's run as waiting items. The caller must have locked the run and the letters.
 
-    `sends_left` has the number of remaining sends by letter id. A letter that is already in the run reuses its item.
+    `sends_left` maps the id of each letter to the number of times that its policy may still send it. A letter that is
+    already in the run reuses its item.
     """
     known_ids = set(run.items.filter(dead_letter_id__in=sends_left).values_list("dead_letter_id", flat=True))
     if new_ids := sends_left.keys() - known_ids:
@@ -226,9 +231,10 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
 
 
 def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
-    """Insert up to `MAX_ITEMS` + 1 items. Return their number, and their sources among those that the run may send.
+    """Create an item for each letter in `scope`, with positions that start at `after` + 1.
 
-    The first item gets the position `after` + 1.
+    Return the number of items, and the sources of the letters that the run is permitted to send (None if there are
+    none). At most `MAX_ITEMS` + 1 letters are read, so that the caller can tell if there are too many.
     """
     querysets = get_querysets(scope)
     for queryset in querysets:
@@ -251,12 +257,15 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
 
 
 def _save_warnings(run_id: UUID) -> None:
-    """Store the warnings of the run's letters on the run, with their secrets hidden, for the review to show."""
+    """Store the distinct warnings of the run's letters on the run, with secrets masked, for the preview to show.
+
+    At most `MAX_WARNINGS` are stored. A letter with any other warning that needs an acknowledgement is skipped.
+    """
     rows = fetch_all(_WARNINGS_SQL, {"run": run_id, "limit": MAX_WARNINGS})
     if not rows:
         return
     warned_count = rows[0].letters
-    if rows[0].distinct_warnings > len(rows):  # Nobody can acknowledge a warning that the review does not show.
+    if rows[0].distinct_warnings > len(rows):  # Nobody can acknowledge a warning that the preview does not show.
         shown_warnings = [row.warning for row in rows]
         warned_count -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=shown_warnings)
     secrets = load_letter_secrets({row.letter_id for row in rows})
@@ -268,7 +277,7 @@ def _save_warnings(run_id: UUID) -> None:
 def skip_warned_items(run_id: UUID, reason: ItemReason | Decision, allowed: Sequence[str] = ()) -> int:
     """Skip the waiting items of a locked run whose letters have warnings, and return their number.
 
-    Notices, and the warnings in `allowed`, do not cause a skip.
+    Warnings that are only notices, and those whose text is in `allowed`, do not cause a skip.
     """
     return execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
 

@@ -60,8 +60,10 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
     """Return the ids of up to `limit` sendable items that may be in flight together.
 
     Only the first of several identical calls is chosen, unless the plan sends them concurrently. An automatic run, or a
-    run with a patch, also chooses only the first item of each stream. Without the lock of `lock_calls`, the choice ends
-    before the first item whose call must not run concurrently.
+    run with a patch, also chooses only the first item of each stream.
+
+    `lock_calls` keeps two transactions from sending the same call. If another transaction has that lock, the result
+    ends before the first item that needs it.
     """
     has_call_lock = lock_calls()
     items = get_sendable_items(run, plan).order_by("-is_canary", "position")
@@ -121,9 +123,9 @@ def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
 
 
 def _is_behind_other_run(run: RecoveryRun) -> RawSQL:
-    """Match the items whose stream is blocked by a letter that another manual run is about to send.
+    """Return a filter for the items whose stream is blocked by a letter that another manual run is about to send.
 
-    A pause can leave the letters of a stream in several runs, which then resume in any order.
+    Pausing recovery can spread the letters of one stream over several runs, which then resume in any order.
     """
     sql = """
         deadletters_recovery_items.stream_id IS NOT NULL AND EXISTS (
@@ -147,8 +149,9 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     if not run.destination:
         destinations.refresh(DeadLetter.objects.filter(pk__in=letter_ids))
-    # `warn_of_rerouting` can add a warning to a letter. A policy's run calls it before sending, so that the warning
-    # stops the send. Other runs call it afterwards, so that the warning only affects how their canaries are judged.
+    # `warn_of_rerouting` adds the warning `MAY_NOT_RETURN` to a letter whose destination has changed since its import.
+    # A policy's run calls it before sending, so that the warning stops the send. Other runs call it afterwards, so that
+    # the warning only affects how their canaries are judged.
     if run.has_gate:
         destinations.warn_of_rerouting(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
@@ -172,9 +175,10 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
 
 
 def _save_argument_choice(plan: Plan, item_ids: list[UUID]) -> None:
-    """Record on the items' tokens whether the operator chose to pass the arguments by name or by position.
+    """Copy the plan's `by_name` and `by_position` to the `RecoveryToken` of each item that was just sent.
 
-    The choice applies only to the letters whose signature is in `plan.refused_signatures`.
+    These options say how to pass arguments that a worker has refused. They apply only to the letters whose source, task
+    and parameter names are in `plan.refused_signatures`.
     """
     letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
@@ -223,13 +227,17 @@ UPDATE deadletters_recovery_items SET is_canary = true
 
 
 def mark_canaries(run: RecoveryRun, count: int) -> None:
-    """Mark the `count` items that the run sends first. They are the oldest of each message type and target.
+    """Mark up to `count` items as the canaries, which the run sends first.
+
+    To test as many cases as possible, the canaries are the oldest letters of each message type and target (a
+    destination or a perspective). In addition:
 
     - Only the first letter of a stream, or the first of several identical calls, can be a canary.
     - If a destination keeps messages in order, its oldest letters are chosen whatever their type.
-    - Letters that may not return get a canary of their own, so that other canaries do not pass on their behalf.
+    - Letters with the warning `MAY_NOT_RETURN` get their own canary, because the success of others says nothing about
+      them.
     - A build retry prefers letters that have never been retried, whatever their type. That preference does not apply to
-      letters that may not return, because the run would pause without their canary.
+      letters with `MAY_NOT_RETURN`, because the run would pause without their canary.
     """
     if count:
         params = {
@@ -242,17 +250,20 @@ def mark_canaries(run: RecoveryRun, count: int) -> None:
 
 
 def get_items_with_eta(run: RecoveryRun) -> QuerySet[RecoveryItem]:
-    """Return the items in flight whose `delayed_until` is their task's ETA, and was not set by a retry or `Delay`."""
+    """Return the run's items in flight whose Celery task was scheduled for a later time (an ETA) by its sender.
+
+    Items that are delayed for another reason, such as a retry or `Delay`, are left out.
+    """
     tokens = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), item_id=OuterRef("pk"))
     items = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False, is_retrying=False)
     return items.filter(Exists(tokens.filter(due_at__isnull=False)))
 
 
 def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
-    """Skip the items whose letter the run cannot send, among the next `SKIP_BATCH_SIZE`, and return their number.
+    """Skip the waiting items whose letters may not be sent, and return their number.
 
-    For example, the letter may be held, changed or closed. Items that only wait for their stream, or for the end of a
-    pause, are not skipped.
+    For example, a letter may be held, changed or closed. Items that only wait for their stream, or for the end of a
+    pause, are not skipped. One call checks the next `SKIP_BATCH_SIZE` items.
     """
     params: list[Any] = [run_id, SKIP_BATCH_SIZE, plan.include_held]
     return int(fetch_value("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params))
@@ -271,7 +282,10 @@ def withdraw_items(run_id: UUID) -> int:
 
 
 def time_out_items(run_id: UUID, sent_by: datetime) -> int:
-    """Stop waiting for up to `MAX_ENDED_ITEMS` items in flight, and return their number. They are not failures."""
+    """Time out up to `MAX_ENDED_ITEMS` items in flight that were sent by the time `sent_by`. Return their number.
+
+    This is for an operator who ends a run's wait, so the items do not count as failures.
+    """
     return int(fetch_value("SELECT deadletters_end_wait(%s, %s, %s)", [run_id, sent_by, MAX_ENDED_ITEMS]))
 
 

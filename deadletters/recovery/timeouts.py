@@ -1,4 +1,8 @@
-"""End recoveries that have no outcome, so that no letter stays in Recovering for ever. See `timeouts.sql`."""
+"""End the recoveries that will get no outcome, so that no letter keeps the status Recovering for ever.
+
+For example, no worker may ever claim a recovery's message, or the message may be deleted from its queue. Most cases
+have their own SQL function, which `sweep` calls in batches. See `timeouts.sql`.
+"""
 
 from datetime import timedelta
 from typing import Any
@@ -12,27 +16,35 @@ from deadletters.recovery import pausing
 from queues.db import fetch_value
 
 LOST_AFTER = timedelta(minutes=5)
-"""How long a recovering letter may have no queued message. An external writer may not have committed yet."""
+"""A recovery without a queued message counts as lost only at this age. Another program may not have committed yet."""
 
 BATCH_ROWS = 1_000
 MAX_BATCHES = 100
 
+# Each statement ends one batch of recoveries, and returns their number.
 _SWEEPS = (
+    # The recovery was cancelled while a worker had claimed its message, and the message is now back in the queue.
     "SELECT deadletters_sweep_cancelled(%(limit)s)",
-    # The dispatcher withdraws blocked items of running runs, but not of paused or stopped ones.
+    # The message waits behind an unresolved letter of its stream. The dispatcher checks this only for running runs.
     "SELECT deadletters_withdraw_blocked_items(%(limit)s)",
+    # The message was delivered, but its consumer has not confirmed it in time.
     "SELECT deadletters_time_out_receipts(%(limit)s, %(timeout)s)",
+    # The item has passed the deadline of its run's plan.
     "SELECT deadletters_end_overdue_items(%(limit)s)",
+    # No worker has claimed the message in time.
     "SELECT deadletters_time_out_unclaimed(%(limit)s, %(timeout)s)",
+    # The message has disappeared from its queue.
     "SELECT deadletters_hold_lost_letters(%(limit)s, %(lost_after)s)",
 )
 
 
 def sweep() -> int:
-    """End paused, cancelled, blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
+    """Withdraw or time out the recoveries that are stuck, and return their number."""
     params: dict[str, Any] = {"limit": BATCH_ROWS, "timeout": OUTCOME_TIMEOUT, "lost_after": LOST_AFTER}
-    with transaction.atomic():  # This comes first, so that recoveries that a pause has missed do not time out.
+    # First withdraw any recoveries that are still queued for a paused source, so that they do not time out below.
+    with transaction.atomic():
         total = pausing.withdraw_queued().withdrawn
+    # End the recoveries for remote workers whose claim has expired or is obsolete, or whose source has been removed.
     for _ in range(MAX_BATCHES):
         with transaction.atomic():
             count = claims.end_abandoned(BATCH_ROWS)

@@ -34,7 +34,7 @@ _IS_UNCONFIRMED = Q(state=ItemState.REDELIVERED)
 
 
 class WaitKind(models.TextChoices):
-    """The reason for which a run sends nothing."""
+    """The kinds of `Wait`. Each label is the message that the user sees."""
 
     START = "start", _("Waiting for its start time")
     CANARY = "canary", _("Waiting for the canaries: %(count)s without a result")
@@ -56,6 +56,7 @@ class Wait:
     """The reason why a run sends nothing at the moment.
 
     Attributes:
+        since: When the wait began.
         until: When the wait ends at the latest, if that is known.
         count: The number of letters without an outcome. `letter_ids` are the oldest of them.
         next_send_at: When the run sends its next canary, or an extra letter if there is still no outcome.
@@ -91,7 +92,10 @@ class Wait:
 
 
 def get_wait(run: RecoveryRun) -> Wait | None:
-    """Return what a started run waits for, or None if it is paused, has ended or can take its next step."""
+    """Return the reason why a started run is sending nothing at the moment.
+
+    Return None if the run can take its next step, or if it is paused, is stopping or has ended.
+    """
     if run.stop_reason or run.state not in (RunState.READY, RunState.RUNNING):
         return None
     plan = runs.get_plan(run)
@@ -110,7 +114,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:
 
 
 def _get_pause_wait(run: RecoveryRun, plan: Plan) -> Wait | None:
-    """Return a wait if the run has letters left to send, but a pause of recovery covers all the sendable ones."""
+    """Return a `Wait` if the run has letters left, but cannot send any while recovery is paused. Otherwise None."""
     pause = get_recovery_pauses().filter(value__in=[ALL_SOURCES, *(run.sources or ())]).first()
     if pause is None or not (run.has_gate or run.items.filter(state=ItemState.WAITING).exists()):
         return None
@@ -143,7 +147,11 @@ def _get_start_wait(run: RecoveryRun, now: datetime) -> Wait | None:
 
 
 def _get_gate_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: datetime) -> Wait:
-    """Return the wait of a closed gate: for the error to clear, or for outcomes if it has no canary left to send."""
+    """Return the `Wait` of a run whose gate closed at `since`.
+
+    The run normally waits for the error to clear. If it has items in flight and no further canary to send, it waits for
+    the outcomes of those items.
+    """
     next_send_at = gate.get_next_canary_time(run, plan, now)
     in_flight = _get_outcome_wait(run, plan, now)
     if in_flight and not next_send_at:
@@ -158,6 +166,7 @@ def _get_gate_wait(run: RecoveryRun, plan: Plan, now: datetime, *, since: dateti
 
 
 def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
+    """Return a `Wait` if the rate limit does not allow another letter yet. Otherwise None."""
     if plan.rate and run.rate_refilled_at:
         until = run.rate_refilled_at + timedelta(seconds=max(1 - run.rate_tokens, 0) / plan.rate)
         if until > now:
@@ -166,10 +175,13 @@ def _get_rate_wait(run: RecoveryRun, plan: Plan, now: datetime) -> Wait | None:
 
 
 def may_hide_failure(run: RecoveryRun) -> bool:
-    """Return True if the canaries do not show whether the run's letters that may not return would succeed.
+    """Return True if the run's canaries could seem successful although some of its letters fail unnoticed.
 
-    That is the case if such a letter was sent and is unconfirmed or has no outcome. It is also the case if such letters
-    are waiting and none of them has had an outcome.
+    This concerns letters with the warning `MAY_NOT_RETURN`. If such a letter fails again, the failure may never be
+    reported, so silence does not mean success. The result is True in either of these cases:
+
+    - Such a letter was sent, and is unconfirmed or has no outcome.
+    - Such letters are waiting, and none has had an outcome yet.
     """
     items = _get_items_that_may_not_return(run)
     has_no_outcome = Q(state__in=[ItemState.SENT, ItemState.TIMED_OUT]) & ~Q(reason=ItemReason.CLAIM_LOST)
@@ -186,12 +198,13 @@ def _get_items_that_may_not_return(run: RecoveryRun) -> models.QuerySet[Recovery
 
 
 def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
-    """Return the wait during which a run watches its unconfirmed canaries, or None if there is no such wait.
+    """Return a `Wait` if the run is still watching whether its unconfirmed canaries fail again. Otherwise None.
 
     An unconfirmed canary can only show a failure by coming back as a letter. The run therefore waits for
     `observation_seconds`, and then until each connector that polls has imported up to that time.
 
-    A canary that may not return is awaited until it times out, even if other letters have overtaken it.
+    While a canary with the warning `MAY_NOT_RETURN` is in flight, the run waits for its outcome or its timeout, even if
+    later letters already have outcomes.
     """
     if _get_items_that_may_not_return(run).filter(state=ItemState.SENT).exists():
         return _get_outcome_wait(run, plan, database_now())
@@ -200,7 +213,8 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     if redelivered_at is None:
         return None
     tokens = RecoveryToken.objects.filter(dead_letter__in=canaries.values("dead_letter_id"), item_id__in=canaries)
-    due_at = tokens.aggregate(latest=Max("due_at"))["latest"] or redelivered_at  # A worker may have reported a retry.
+    # If a worker has reported that it will retry a canary, the observation starts when that retry is due.
+    due_at = tokens.aggregate(latest=Max("due_at"))["latest"] or redelivered_at
     observed_until = max(redelivered_at, due_at) + timedelta(seconds=conf().observation_seconds)
     if database_now() < observed_until:
         return Wait(kind=WaitKind.OBSERVATION, since=redelivered_at, until=observed_until)

@@ -86,7 +86,7 @@ class ItemCounts:
         in_flight: Sent items without an outcome, excluding the delayed ones.
         delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window. A
             canary keeps its place, and so does an item that is retrying, which may be about to fail.
-        succeeded: Recovered and redelivered items that were sent since the run's `opened_at`. Counting stops at a
+        succeeded: Recovered and unconfirmed items that were sent since the run's `opened_at`. Counting stops at a
             number above which neither the window nor the stop rule would change.
         failed: Failed and timed out items that were sent since `opened_at`, except those for which `is_excused` is
             true in `_COUNTS_SQL`.
@@ -164,7 +164,11 @@ class ItemCounts:
             self._allow_extra_letters(totals["oldest_not_overtaken"], now)
 
     def _allow_extra_letters(self, oldest_due_at: datetime, now: datetime) -> None:
-        """Allow one extra letter after 1 period of `OVERDUE_AFTER`, two after 2 periods, three after 4, and so on."""
+        """Set `extra` and `next_extra_at` from how long the item that was due at `oldest_due_at` has had no outcome.
+
+        One extra letter is allowed after 30 seconds (`OVERDUE_AFTER`), two after 1 minute, three after 2 minutes, and
+        so on.
+        """
         periods = (now - oldest_due_at) / OVERDUE_AFTER
         self.extra = int(math.log2(periods)) + 1 if periods >= 1 else 0
         self.next_extra_at = oldest_due_at + OVERDUE_AFTER * 2**self.extra
@@ -187,12 +191,16 @@ class ItemCounts:
         return None
 
     def _keeps_losing_claims(self, run: RecoveryRun, plan: Plan) -> bool:
-        """Return True if workers have been lost with `plan.stop_failures` of the run's items since the latest outcome.
+        """Return True if the run should stop because workers keep crashing while they have claimed its messages.
 
-        A single lost worker can have claimed any number of messages, which is no reason to stop. So this also requires
-        that a letter which was sent after one of those losses was lost too. For example, with `stop_failures` at 10,
-        the run continues after a crash that loses 50 letters. It stops if it then sends another letter and loses that
-        too, with no success or failure in between.
+        Both of these must have happened since the run's latest success or failure:
+
+        - At least `plan.stop_failures` items were lost with their worker.
+        - One of those items was sent after another had been lost. A single crash can lose any number of messages, which
+          is no reason to stop.
+
+        For example, with `stop_failures` at 10, the run continues after a crash that loses 50 letters. It stops if it
+        then sends another letter and loses that too.
         """
         if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
             return False
@@ -236,7 +244,10 @@ class ItemCounts:
         return plan.get_window(self.succeeded)
 
     def get_capacity(self, run: RecoveryRun, plan: Plan) -> int:
-        """Return how many more items may be sent. The plan's in-flight limit also counts extra and overtaken items."""
+        """Return how many more items the run may send now. The result can be negative.
+
+        Extra and overtaken items enlarge the window, but never beyond the plan's in-flight limit.
+        """
         if self.can_judge_canaries(run, plan):
             return 0
         max_in_flight = min(self.get_window(run, plan) + self.extra + self.overtaken, plan.in_flight)

@@ -1,4 +1,7 @@
-"""What each policy has done lately. Both queries read a bounded number of rows."""
+"""Count each policy's recent recoveries and open letters, for display in the list of policies.
+
+Both queries read a limited number of rows, so large counts are lower bounds.
+"""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -9,10 +12,12 @@ from queues.db import fetch_all
 
 DAYS = 7
 MAX_SENDS = 1_000
-"""The sends that are counted for each policy."""
+"""The maximum number of recoveries that are counted for each policy."""
 MAX_LETTERS = 2_000
-"""The newest open letters whose policy is looked up."""
+"""Only this many of the newest open letters are counted, for all policies together."""
 
+# Counts the recent recoveries of each policy by outcome. An occurrence is one failure of a letter, and also records the
+# recovery that followed. The parameters are the period and `MAX_SENDS`.
 _SENDS_SQL = """
 SELECT p.id, o.outcome, count(*) AS sends
   FROM deadletters_recovery_policies p
@@ -24,6 +29,7 @@ SELECT p.id, o.outcome, count(*) AS sends
  GROUP BY 1, 2
 """
 
+# Finds the first matching policy for each of the newest open letters, and counts the letters of each policy.
 _LETTERS_SQL = """
 SELECT p.policy_id, count(*) AS letters
   FROM (SELECT dead_letter_id FROM wh_dead_letters WHERE recovery_status = %s
@@ -37,7 +43,14 @@ SELECT p.policy_id, count(*) AS letters
 
 @dataclass(kw_only=True)
 class Activity:
-    """The sends of one policy in the last `DAYS` days by outcome, and the open letters for which it decides."""
+    """The recent recoveries and the open letters of one policy.
+
+    Attributes:
+        outcomes: The number of recoveries sent in the last `DAYS` days, by `RecoveryOutcome`. The key is None for
+            recoveries that have no outcome yet. Cancelled recoveries are not counted.
+        open_letters: The number of open letters to which the policy applies.
+        has_more_letters: The count stopped at `MAX_LETTERS`, so `open_letters` may be too low.
+    """
 
     outcomes: Counter[str | None] = field(default_factory=Counter)
     open_letters: int = 0
@@ -61,6 +74,7 @@ class Activity:
 
 
 def get_activity(policy_ids: list[int]) -> dict[int, Activity]:
+    """Return the `Activity` of each of these policies, by policy ID."""
     rows = fetch_all(_LETTERS_SQL, [int(RecoveryStatus.PENDING), MAX_LETTERS])
     open_letters = {row.policy_id: row.letters for row in rows}
     has_more = sum(open_letters.values()) >= MAX_LETTERS

@@ -1,4 +1,9 @@
-"""The form for a policy, on the Policies page and in the admin."""
+"""The form that adds or edits a recovery policy, on the Policies page and in the admin.
+
+Saving can take two submissions. If the change could cause letters to be sent, the first submission only shows a preview
+of its effect. The page then includes a digest of the previewed values (`PREVIEWED`), and a second submission with the
+same values is valid.
+"""
 
 import re
 from collections.abc import Mapping
@@ -32,10 +37,12 @@ FIELDS = ("name", *RecoveryPolicy.SELECTORS, "mode", "max_recoveries", "first_de
 PREVIEW = "_preview"
 """The name of the button that shows the preview without saving."""
 PREVIEWED = "_previewed"
-"""The name of the input that holds the version of the values that the preview has described."""
+"""The name of the hidden input that holds `PolicyForm.previewed_version` once the preview has been shown."""
 STALE_MESSAGE = _("Someone else has changed the policies since you opened this form. Nothing was saved. Reload it.")
 
+# Matches a class name in any language, such as "shop.errors.Declined", "Net::ReadTimeout" or "Outer$Inner".
 _CLASS_NAME = re.compile(r"[\w$+`<>]+(?:(?:\.|::)[\w$+`<>]+)*")
+# `FailureReason` mirrors the reasons of the .NET library Whizbang. These are not offered for the built-in queues.
 _WHIZBANG_REASONS = (FailureReason.NONE, *range(10, 17))
 _MODES = [
     *PolicyMode.choices[:2],
@@ -44,7 +51,10 @@ _MODES = [
 
 
 def get_reason_labels(source: str) -> Mapping[int, str]:
-    """Return the failure reasons that the letters of a source can have, in the terms of that source."""
+    """Return the failure reasons that the letters of `source` can have, as a mapping from number to label.
+
+    A connector can supply its own reasons and labels. If it does not, or if `source` is "", all reasons are returned.
+    """
     labels = {int(reason): get_label(reason.name.lower()) for reason in FailureReason}
     if source in SOURCES:
         return {reason: label for reason, label in labels.items() if reason not in _WHIZBANG_REASONS}
@@ -55,13 +65,15 @@ def get_reason_labels(source: str) -> Mapping[int, str]:
 
 
 def describe_reason(source: str, reason: int) -> str:
+    """Return the source's label for a failure reason. Fall back to the general label, and then to the number."""
     return get_reason_labels(source).get(reason) or get_reason_labels("").get(reason, str(reason))
 
 
 class PolicyForm(_ModelForm):
-    """Validates a policy. Pass its instance to `services.save_policy`.
+    """Validates a new or changed policy. Save it with `services.save_policy(form.instance)`, not with `save`.
 
-    Until the user has seen the `preview` of a change that needs one, the form is invalid without having errors.
+    If the change needs a review, `is_valid` returns False until the user has seen its `preview`, even though the form
+    has no errors. The view should then render the form again, with the preview.
     """
 
     name = forms.CharField(label=_("Name (optional)"), max_length=100, required=False)
@@ -119,14 +131,17 @@ class PolicyForm(_ModelForm):
         self.source_name = ""
         field = self.fields.get("source")
         if isinstance(field, forms.ChoiceField) and "cause" in self.fields:  # A read-only admin page lacks fields.
-            # The inbox's policies cover the messages that were rejected on receipt.
+            # `BROKER` is not offered, because the inbox's policies also cover the messages rejected on their way to it.
             choices = [(name, label) for name, label in get_source_choices(self.instance.source) if name != BROKER]
             field.choices = [(name, source_label(name) if name else label) for name, label in choices]
             self.source_name = self["source"].value() if field.valid_value(self["source"].value()) else ""
             self._limit_choices()
 
     def _limit_choices(self) -> None:
-        """Offer only the causes and reasons that the source's letters can have, and the values that the form has."""
+        """Limit the choices of cause and failure reason to those that the selected source's letters can have.
+
+        The current value of each field also remains a choice.
+        """
         cause_field = self["cause"]
         allowed_causes = (*order.list_causes(self.source_name), cause_field.value())
         cause_choices = [(cause, get_title(cause)) for cause in POLICY_CAUSES if cause in allowed_causes]
@@ -140,7 +155,7 @@ class PolicyForm(_ModelForm):
 
     @cached_property
     def suggestions(self) -> Mapping[str, list[str]]:
-        """The values that the source has reported, by field name."""
+        """The task names, error classes and error codes that the selected source has reported, by field name."""
         tasks = load_section("known tasks", lambda: known.list_tasks(self.source_name)).value or []
         errors = (
             load_section("known errors", lambda: known.list_errors(known.select_letters(self.source_name))).value or []
@@ -160,11 +175,12 @@ class PolicyForm(_ModelForm):
 
     @property
     def previewed_version(self) -> str:
+        """A digest of the policy's values, which shows on the next submission whether they have been previewed."""
         return get_digest(model_to_dict(self.instance, exclude=["name", "position"]))
 
     @property
     def awaits_review(self) -> bool:
-        """True if the user has tried to save, and must read the preview first."""
+        """True if the user pressed Save and there are no errors, so the form is only shown again for its preview."""
         return self.is_bound and not self.errors and PREVIEW not in self.data
 
     def is_valid(self) -> bool:
@@ -173,7 +189,12 @@ class PolicyForm(_ModelForm):
         return self.data.get(PREVIEWED) == self.previewed_version or not self._needs_review()
 
     def _needs_review(self) -> bool:
-        """Return False for a change that can only stop automation, and that is sure to match letters."""
+        """Return True if the user must see the preview before the policy is saved.
+
+        - A new policy needs a review if it can send letters, or if it may match no letter.
+        - A policy that can send letters needs a review for any change except a rename.
+        - Any other policy needs a review if its selectors change.
+        """
         changed = set(self.changed_data) - {"name", "version"}
         if not self.instance.pk:
             return self.instance.can_send or bool(self.preview and self.preview.doubt)
@@ -182,7 +203,7 @@ class PolicyForm(_ModelForm):
         return bool(changed.intersection(RecoveryPolicy.SELECTORS))
 
     def clean_message_type(self) -> str:
-        """Store equivalent patterns in one form, so that duplicates are found."""
+        """Normalise the pattern, so that duplicates are found: "a**" becomes "a*", and "*" becomes ""."""
         pattern = re.sub(r"\*+", "*", self.cleaned_data["message_type"])
         return "" if pattern == "*" else pattern
 
@@ -197,12 +218,14 @@ class PolicyForm(_ModelForm):
         if self.cleaned_data.get("version") not in (None, "", self.initial["version"]):
             self.add_error(None, ValidationError(STALE_MESSAGE, code="stale"))
         if self.errors:
-            self.cleaned_data.pop("mode", None)  # Django would check its constraint against incomplete values.
+            # Without `mode`, Django skips the model's constraints on it, which would be checked with incomplete values.
+            self.cleaned_data.pop("mode", None)
             self.cleaned_data["name"] = self.cleaned_data.get("name") or "-"
             return
         policy = RecoveryPolicy(pk=self.instance.pk, **{name: self.cleaned_data[name] for name in FIELDS})
+        # Replace a name that was generated earlier too, because it may mention the previous mode or task.
         if not policy.name or (self.instance.pk and policy.name == _get_default_name(self.instance)):
-            self.cleaned_data["name"] = _get_default_name(policy)  # The old one may name another mode or task.
+            self.cleaned_data["name"] = _get_default_name(policy)
         if policy.mode == PolicyMode.REPEAT and (error := self._get_repeat_mode_error(policy)):
             self.add_error("mode", error)
         if policy.can_send and policy.error_class.endswith("ExceptionGroup"):
@@ -214,6 +237,7 @@ class PolicyForm(_ModelForm):
         self._check_selectors(policy)
 
     def _get_repeat_mode_error(self, policy: RecoveryPolicy) -> ValidationError | None:
+        """Return an error if `policy` may not use the repeat mode, which can run a task twice. Otherwise None."""
         if policy.source in SOURCES:
             return ValidationError(_("This mode is only for connectors and remote sources."), code="built_in_queue")
         if not policy.names_one_task:
@@ -223,18 +247,19 @@ class PolicyForm(_ModelForm):
             return ValidationError(_("This mode needs a limit of at least 1."), code="no_sends")
         was_repeat = self.instance.mode == PolicyMode.REPEAT
         is_moved = was_repeat and bool({"source", "message_type"} & set(self.changed_data))
-        if is_moved or "_saveasnew" in self.data:
+        if is_moved or "_saveasnew" in self.data:  # The admin's "Save as new" button.
             message = _("This mode does not pass to another task. Add a policy for that task.")
             return ValidationError(message, code="carried_over")
         return None
 
     def _check_selectors(self, policy: RecoveryPolicy) -> None:
+        """Add errors if the source never has the chosen cause or reason, or another policy has the same selectors."""
         if policy.cause and policy.cause not in order.list_causes(policy.source):
             message = _("No letter would match, because this source's letters never fail in this way.")
             self.add_error("cause", ValidationError(message, code="no_match"))
         reason = policy.failure_reason
         is_unknown = reason is not None and reason not in get_reason_labels(policy.source)
-        # A worker that is not Celery's can report any reason.
+        # A worker that does not use Celery can report any reason, so accept an unknown reason if a letter has it.
         letters = DeadLetter.objects.filter(source_table=policy.source, failure_reason=reason or 0)
         if is_unknown and {"source", "failure_reason"} & set(self.changed_data) and not letters.exists():
             message = _("No letter would match, because this source's letters never have this reason.")
@@ -246,7 +271,11 @@ class PolicyForm(_ModelForm):
 
 
 def _has_deploys(policy: RecoveryPolicy) -> bool:
-    """Return True if a policy selects letters that the retry after a deploy can cover."""
+    """Return True if `policy` can match letters that are retried after a deploy.
+
+    Only the built-in queues, and the sources whose workers report their build, have such letters. For a policy without
+    a source, only the built-in queues count.
+    """
     if not policy.source:
         return policy.cause in ("", *order.list_causes(INBOX))
     return policy.source in SOURCES or has_workers(load_all_connectors().get(policy.source))

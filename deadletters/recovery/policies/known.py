@@ -1,6 +1,7 @@
-"""The tasks and errors that sources have reported.
+"""Find the task names and errors that sources have reported, to suggest and check the values of a policy.
 
-Masked names are left out throughout, because even a match would confirm a guess at them.
+A name that contains a secret is masked on the pages, and these functions leave such names out. Otherwise a user could
+enter a guess at the secret in a policy, and learn from the match that the guess is correct.
 """
 
 from typing import Any
@@ -21,19 +22,23 @@ from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 SAMPLE_SIZE = 500
+"""The maximum number of letters that one search reads."""
 MAX_BUILDS = 20
 MAX_TASKS = 1_000
 MAX_ERRORS = 30
-"""Each error is compared with the secrets in its letter's payload."""
+"""Kept low because each error has to be checked against the secrets in the payload of its letter."""
 
 
 def select_letters(source: str, pattern: str = "") -> QuerySet[DeadLetter]:
-    """Return the letters that match a policy's source and type, newest first."""
+    """Return the letters of `source` whose task matches `pattern`, newest first. An empty argument matches all.
+
+    The inbox includes the `BROKER` letters, which were rejected on their way from a broker to the inbox.
+    """
     letters = DeadLetter.objects.newest_first().filter(_matches_type("message_type", pattern))
     if source:
         source_tables = [INBOX, BROKER] if source == INBOX else [source]
         letters = letters.filter(source_table__in=source_tables)
-    if pattern and "*" not in pattern:  # For the index.
+    if pattern and "*" not in pattern:  # Also compare the prefix of the name, because only that is indexed.
         return letters.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(prefix=pattern[:TYPE_PREFIX])
     return letters
 
@@ -43,7 +48,10 @@ def _matches_type(column: str, pattern: str) -> Func:
 
 
 def list_failures(letters: QuerySet[DeadLetter]) -> dict[LetterFacts, int]:
-    """Return the kinds of failure among the first letters, each with the most attempts that a letter has had."""
+    """Return the distinct failures among the first `SAMPLE_SIZE` of `letters`, except those with masked names.
+
+    Each failure is mapped to the highest number of attempts that any of its letters has had.
+    """
     max_attempts: dict[LetterFacts, int] = {}
     for *columns, attempts in letters.values_list(*LetterFacts._fields, "attempts_when_dlq")[:SAMPLE_SIZE]:
         failure = LetterFacts(*columns)
@@ -58,27 +66,33 @@ def list_failures(letters: QuerySet[DeadLetter]) -> dict[LetterFacts, int]:
 
 
 def list_tasks(source: str, pattern: str = "") -> list[tuple[str, str]]:
-    """Return the name and source of the matching tasks that have failed lately, or have run or been registered."""
+    """Return sorted (task name, source) pairs for the known tasks of `source` that match `pattern`.
+
+    A task is known if it has a recent letter, if its executions have been counted (`TaskCount`), or if a worker or a
+    build has registered it. An empty `source` or `pattern` matches all.
+    """
     in_source = Q(source=source) if source else Q()
     tasks = set(select_letters(source, pattern).values_list("message_type", "source_table")[:SAMPLE_SIZE])
 
     counts = TaskCount.objects.filter(in_source, _matches_type("task", pattern)).order_by("-pk")
-    counts = counts.exclude(source=OUTBOX)  # It is counted by destination.
+    counts = counts.exclude(source=OUTBOX)  # The outbox's counts are by destination, not by task.
     tasks.update(counts.values_list("task", "source")[: 10 * SAMPLE_SIZE])
 
+    # A worker's `routes` has its task names as keys. Many workers have the same routes, so read only one of each kind.
     route_tables = SourceWorker.objects.filter(in_source).values("source", "routes_hash").annotate(newest=Max("pk"))
     workers = SourceWorker.objects.filter(pk__in=route_tables.order_by("-newest").values("newest")[:MAX_BUILDS])
     for routes, worker_source in workers.values_list("routes", "source"):
         tasks.update((name, worker_source) for name in routes)
 
     if source in ("", INBOX):
-        builds = Generation.objects.filter(source="").order_by("-last_seen_at")
+        builds = Generation.objects.filter(source="").order_by("-last_seen_at")  # This project's own builds.
         for message_types in builds.values_list("types", flat=True)[:MAX_BUILDS]:
             tasks.update((name, INBOX) for name in message_types)
     return _filter_tasks(tasks, pattern)
 
 
 def _filter_tasks(tasks: set[tuple[str, str]], pattern: str) -> list[tuple[str, str]]:
+    """Sort the (name, source) pairs that match `pattern`, and return up to `MAX_TASKS`, without masked names."""
     all_names = {name for name, _source in tasks}
     sql = "SELECT name FROM unnest(%s::text[]) AS name WHERE deadletters_matches_type(name, %s)"
     matching_names = {row.name for row in fetch_all(sql, [list(all_names), pattern])}
@@ -91,7 +105,7 @@ def _filter_tasks(tasks: set[tuple[str, str]], pattern: str) -> list[tuple[str, 
 
 
 def list_errors(letters: QuerySet[DeadLetter]) -> list[tuple[str, str]]:
-    """Return the classes and codes of the first letters' errors."""
+    """Return up to `MAX_ERRORS` distinct (error class, error code) pairs from the first `SAMPLE_SIZE` `letters`."""
     letter_id_by_error: dict[tuple[str, str], UUID] = {}
     rows = letters.values_list("pk", "message_type", "error_class", "error_code")[:SAMPLE_SIZE]
     for letter_id, message_type, error_class, error_code in rows:
@@ -103,7 +117,10 @@ def list_errors(letters: QuerySet[DeadLetter]) -> list[tuple[str, str]]:
 
 
 def get_selectors(letter: DeadLetter) -> dict[str, Any] | None:
-    """Return the selectors of an automatic policy for failures like a letter's, or None if its error is masked."""
+    """Return the field values for a new automatic policy that matches failures like that of `letter`.
+
+    Return None if the letter's error class or code is masked, or could not be parsed.
+    """
     parse_errors([letter.pk])
     letter.refresh_from_db(fields=["error_class", "error_code", "cause", "source_reason"])
     error_class = letter.error_class
@@ -112,7 +129,8 @@ def get_selectors(letter: DeadLetter) -> dict[str, Any] | None:
         return None
     sql = "SELECT deadletters_get_cause(%s, %s::integer, %s) AS cause"
     cause = fetch_all(sql, [letter.cause, letter.failure_reason, letter.source_reason])[0].cause
-    # The same error has another reason when a recovery logs it, so the reason only stands in for a missing class.
+    # Select by `failure_reason` only if there is no error class. The same error gets a different reason when it is
+    # logged during a recovery, and the policy would then stop matching the letter.
     needs_reason = not error_class and cause != EXPIRED_CAUSE and letter.failure_reason in set(FailureReason)
     return {
         "source": INBOX if letter.source_table == BROKER else letter.source_table,
@@ -129,4 +147,5 @@ def _is_unmasked(name: str | None) -> bool:
 
 
 def _is_visible(letter_id: UUID, *names: str) -> bool:
+    """Return True if none of `names` would be masked, either as a secret by itself or as a secret of the letter."""
     return all(mask_text(hide_in_letter_error(letter_id, name)) == name for name in names if name)

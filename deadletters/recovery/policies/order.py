@@ -1,4 +1,8 @@
-"""The order of the policies: which are hidden by earlier ones, and where a new or moved one goes."""
+"""Compare policies, and decide their order in the list.
+
+Order matters because only the first policy that matches a letter applies to it. `overlap` and `find_hidden` tell
+whether policies compete for the same letters. `place` and `swap` compute a new order. Nothing here saves a policy.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -16,12 +20,12 @@ from queues.core.sources import SOURCES
 from queues.db import fetch_value
 
 UNSAVED_ID = 2**63 - 1
-"""Identifies a new policy in decisions."""
+"""A temporary ID for an unsaved policy, because the SQL that matches policies identifies each by its ID."""
 
 
 def list_causes(source: str) -> list[str]:
-    """Return the causes that the letters of a source can have. "" stands for every source."""
-    if source in SOURCES:
+    """Return the causes that the letters of `source` can have, or all causes if `source` is ""."""
+    if source in SOURCES:  # A built-in queue.
         return [cause for cause in Cause if cause != Cause.IMPORTED]
     if source:
         return [Cause.IMPORTED, Cause.TERMINAL, EXPIRED_CAUSE]
@@ -29,6 +33,7 @@ def list_causes(source: str) -> list[str]:
 
 
 def _list_matched_causes(policy: RecoveryPolicy, source: str) -> list[str]:
+    """Return the causes that `policy` matches, among those that the letters of `source` can have."""
     causes = [cause for cause in list_causes(source) if policy.cause in ("", cause)]
     if policy.is_automatic and not policy.cause:
         causes = [cause for cause in causes if cause in ORDINARY_CAUSES]
@@ -38,7 +43,8 @@ def _list_matched_causes(policy: RecoveryPolicy, source: str) -> list[str]:
 def overlap(first: RecoveryPolicy, second: RecoveryPolicy) -> bool:
     """Return True if a letter could match both policies."""
     selectors = ["source"]
-    if PolicyMode.REPEAT not in (first.mode, second.mode):  # That mode matches a lost task whatever its error.
+    # The repeat mode matches a task whose worker crashed, whichever error the policy names.
+    if PolicyMode.REPEAT not in (first.mode, second.mode):
         selectors += ["error_class", "error_code", "failure_reason"]
     for name in selectors:
         required_values = {getattr(first, name), getattr(second, name)} - {"", None}
@@ -51,10 +57,12 @@ def overlap(first: RecoveryPolicy, second: RecoveryPolicy) -> bool:
 
 
 def _patterns_overlap(first: str, second: str) -> bool:
+    """Return True if some task name matches both patterns. For example, "shop.*" overlaps "*.charge"."""
     for name, pattern in ((first, second), (second, first)):
         if "*" not in name:
             return bool(fetch_value("SELECT deadletters_matches_type(%s, %s)", [name, pattern]))
-    # A wildcard can take the middle of the other pattern, so only their ends must agree.
+    # Both patterns have a wildcard, which can match the middle of the other pattern. So only the text before the first
+    # wildcard and the text after the last wildcard must agree.
     prefixes = [pattern.partition("*")[0] for pattern in (first, second)]
     suffixes = [pattern.rpartition("*")[2] for pattern in (first, second)]
     short_prefix, long_prefix = sorted(prefixes, key=len)
@@ -63,7 +71,12 @@ def _patterns_overlap(first: str, second: str) -> bool:
 
 
 def build_example_failures(policy: RecoveryPolicy, source: str, message_type: str) -> list[LetterFacts]:
-    """Return failures that have only the policy's values. Whatever matches them matches all that the policy does."""
+    """Build example failures that stand for all the letters that `policy` matches in this source and task.
+
+    There is one example for each cause that the policy matches. It has an error class, code or reason only if the
+    policy requires that value. The repeat mode adds an example of a crashed worker. So another policy that matches
+    every example also matches every letter that `policy` matches.
+    """
     causes = _list_matched_causes(policy, source)
     error = {"error_class": policy.error_class, "error_code": policy.error_code}
     failures = [LetterFacts(source, message_type, cause, policy.failure_reason, **error) for cause in causes]
@@ -74,8 +87,13 @@ def build_example_failures(policy: RecoveryPolicy, source: str, message_type: st
 
 
 def find_hidden(policies: Sequence[RecoveryPolicy]) -> dict[int, list[RecoveryPolicy]]:
-    """Return the IDs of the policies that can never decide, each with the earlier policies that do so instead."""
-    # A pattern stands for its types: only another pattern's `*` matches its `*`.
+    """Find the policies that never apply, because earlier policies match all of their letters.
+
+    Returns:
+        A mapping from the ID of each hidden policy to the earlier policies that apply to its letters instead.
+    """
+    # A policy's pattern, such as "shop.*", is used as the task name of its examples. The "*" in that name can only be
+    # matched by a wildcard, so an earlier policy matches the name only if its own pattern is at least as wide.
     examples: list[LetterFacts] = []
     owner_ids: list[int] = []
     for policy in policies:
@@ -95,11 +113,15 @@ def find_hidden(policies: Sequence[RecoveryPolicy]) -> dict[int, list[RecoveryPo
 
 
 def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[RecoveryPolicy]:
-    """Return the list as it would be with a changed or new policy, which needs an ID. Positions are set, not saved.
+    """Return the list of policies as it would be after adding or changing `policy`.
 
-    A policy that sends nothing goes to the top when it is added, or stops sending. One that can send, even if only
-    after a deploy, goes last or, if it is new, directly above an automatic one that would hide it. Any other change
-    keeps a policy's place.
+    - A new policy that cannot send letters goes to the top, so that it overrides the others.
+    - A new policy that can send goes last, before the defaults. If automatic policies would hide it there, it goes
+      directly above the first of them instead.
+    - A changed policy goes to the top if it stops sending, and goes last if it starts sending. Otherwise it keeps its
+      place. A default policy never moves.
+
+    `policy` needs an ID, which may be `UNSAVED_ID`. The `position` attributes are updated, but not saved.
     """
     before = next((stored for stored in policies if stored.pk == policy.pk), None)
     if before:
@@ -110,7 +132,8 @@ def place(policy: RecoveryPolicy, policies: Sequence[RecoveryPolicy]) -> list[Re
     if policy.can_send:
         end_index = len([stored for stored in policies if not stored.is_default])
         ordinary = copy(policy)
-        ordinary.mode = PolicyMode.RECOVER  # It is hidden even if lost workers would still reach it.
+        # Ignore the repeat mode: the policy counts as hidden even if it would still get the tasks of crashed workers.
+        ordinary.mode = PolicyMode.RECOVER
         with_policy_last = assign_positions([*policies[:end_index], ordinary])
         hidden_by = find_hidden(with_policy_last).get(policy.pk, [])
         automatic_indexes = [policies.index(earlier) for earlier in hidden_by if earlier.is_automatic]
@@ -135,9 +158,11 @@ def assign_positions(policies: list[RecoveryPolicy]) -> list[RecoveryPolicy]:
 
 
 def swap(section: Sequence[RecoveryPolicy], seen_ids: Sequence[int]) -> list[RecoveryPolicy]:
-    """Swap the first and the last of some adjacent policies, which were neighbours in the list that the user saw.
+    """Return `section` with its first policy moved directly below its last policy.
 
-    Someone else has since moved any others between them. Each stays on its new side of the policy that it has passed.
+    Those two policies were neighbours in the list that the user saw, whose IDs are `seen_ids`. So `section` normally
+    has only two policies. If another user has since moved a policy between them, that move is preserved: a policy that
+    came from above ends up below the pair, and any other ends up above the pair.
     """
     upper, *between, lower = section
     ids_seen_above = seen_ids[: seen_ids.index(upper.pk)]

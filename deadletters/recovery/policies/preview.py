@@ -1,4 +1,11 @@
-"""Say what a policy will do before it is saved, and why it may match nothing."""
+"""Describe the effect of saving or deleting a policy, in sentences that the user reads before confirming.
+
+`Preview` says where the policy goes in the list, what it does to the open letters, how often it sends a letter, and why
+it might match nothing. `describe_deletion` describes a deletion. The numbers of letters come from `simulate`, which
+compares each letter's treatment before and after the change, without saving anything.
+
+The slower queries run through `load_section`, whose `value` is None if the query fails or times out.
+"""
 
 from collections.abc import Iterator, Sequence
 from copy import copy
@@ -40,16 +47,22 @@ _CAUSE = Func("cause", "failure_reason", "source_reason", function="deadletters_
 
 
 class Sends(NamedTuple):
-    """How often a letter that keeps failing is sent, and the seconds from its failure to the last send."""
+    """How many times a letter that keeps failing is sent, and the seconds from its first failure to the last send."""
 
     times: int
     seconds: float
 
 
 def count_sends(policy: RecoveryPolicy, jitter: float) -> Sends:
-    """Follow `deadletters_get_due_at` until the limit or the end of the letter's day.
+    """Calculate how often, and for how long, `policy` sends a letter that keeps failing.
 
-    `jitter` is from 0.5 to 1. With 0, no delay doubles, as when other letters of the group keep succeeding.
+    The delay between sends doubles each time, as in the SQL function `deadletters_get_due_at`. Sending ends at the
+    policy's limit, or `MAX_WAIT` (one day) after the first send.
+
+    Args:
+        policy: An automatic policy.
+        jitter: The factor that scales each doubled delay. Real letters have a random factor from 0.5 to 1. Pass 0 to
+            keep the delay from growing, as happens when other letters of the group keep succeeding.
     """
     first_delay = policy.first_delay_seconds
     times = 1
@@ -65,7 +78,13 @@ def count_sends(policy: RecoveryPolicy, jitter: float) -> Sends:
 
 
 class Preview:
-    """The effect of a valid policy, which need not be saved. Each part is computed when it is first read."""
+    """The effect that saving a new or changed policy would have. Each part is computed when it is first read.
+
+    Attributes:
+        policy: A copy of the policy, with a temporary ID if it is new.
+        policies: All policies, in the order that they would have after saving.
+        before: The stored version of the policy, or None if it is new.
+    """
 
     def __init__(self, policy: RecoveryPolicy) -> None:
         stored_policies = list(RecoveryPolicy.objects.all())
@@ -83,13 +102,13 @@ class Preview:
 
     @cached_property
     def doubt(self) -> str:
-        """Why the policy may match no letter, or ""."""
+        """A message that explains why the policy may match no letter, or "" if there is no reason to think so."""
         doubt = load_section("policy check", self._find_doubt).value
         return _("The search for a matching letter did not finish. Check the spelling.") if doubt is None else doubt
 
     @cached_property
     def tasks(self) -> list[str] | None:
-        """The known tasks for which the policy decides, or None if the search did not finish."""
+        """The names of the known tasks to which the policy would apply, or None if the search did not finish."""
         return load_section("policy tasks", self._list_tasks).value
 
     @property
@@ -102,6 +121,7 @@ class Preview:
 
     @property
     def samples(self) -> Sequence[UUID]:
+        """The IDs of a few letters that the policy would send."""
         return self.simulation.samples if self.policy.is_automatic else []
 
     def describe_place(self) -> str:
@@ -112,14 +132,15 @@ class Preview:
         return _("It comes after “%(name)s” in the list.") % {"name": name}
 
     def describe_letters(self) -> Iterator[str]:
-        """Yield what happens to the open letters."""
+        """Yield sentences that say what would happen to the letters that are open now."""
         decisions = self.simulation.decisions
         if self.policy.is_automatic:
             to_send = sum(decisions[decision] for decision in SENDING)
             yield _("It sends %(letters)s.") % self._format_letters(to_send)
         else:
             yield _("It leaves %(letters)s for manual recovery.") % self._format_letters(decisions.total())
-        if self.policy.retries_after_deploy or self.before:  # The letters that leave a policy may reach another.
+        # After any edit, letters that no longer match this policy may match another that retries after a deploy.
+        if self.policy.retries_after_deploy or self.before:
             yield from _describe_deploy_retries(PolicyChange(before=self.before, after=self.policy), self.policies)
         if exhausted := decisions[Decision.EXHAUSTED]:
             yield _("It holds %(letters)s with no recoveries or time left.") % self._format_letters(exhausted)
@@ -139,7 +160,7 @@ class Preview:
             yield text % {"mode": PolicyMode.REPEAT.label, **self._format_letters(gained)}
 
     def describe_sends(self) -> Iterator[str]:
-        """Yield how often, and for how long, the policy sends a letter."""
+        """Yield sentences that say how often, and for how long, the policy sends a letter."""
         policy = self.policy
         if policy.is_automatic:
             yield from self._describe_schedule()
@@ -193,6 +214,7 @@ class Preview:
         yield self._describe_retries(count_sends(policy, jitter=0).times)
 
     def _describe_retries(self, sends: int) -> str:
+        """Say how many attempts `sends` recoveries could cause, given that the task also retries by itself."""
         failures = load_section("policy attempts", self._list_matches).value or {}
         attempts = max(failures.values(), default=0)
         if not attempts:
@@ -203,10 +225,14 @@ class Preview:
         ) % {"attempts": f"{attempts:,}", "sends": f"{sends:,}", "total": f"{sends * attempts:,}"}
 
     def _format_letters(self, count: int) -> dict[str, str]:
+        """Return the value for the placeholder "%(letters)s", such as {"letters": "3 open letters"}."""
         return {"letters": format_open_letters(count, self.simulation)}
 
     def _count_gained_by_repeat_mode(self) -> int:
-        """Count the open letters that only the third mode would send."""
+        """Count the additional open letters that the policy would send if its mode were `REPEAT`, not `RECOVER`.
+
+        Return 0 if the policy has another mode, or may not use the repeat mode.
+        """
         policy = self.policy
         if policy.mode != PolicyMode.RECOVER or not policy.names_one_task or policy.source in SOURCES:
             return 0
@@ -224,12 +250,15 @@ class Preview:
     def _keep_own_failures(
         self, failures: Sequence[LetterFacts], policies: Sequence[RecoveryPolicy]
     ) -> list[LetterFacts]:
-        """Return the failures for which this policy is the first match."""
+        """Return the `failures` for which the previewed policy is the first match among `policies`."""
         policy_ids = choose_policies(failures, policies)
         return [failure for failure, pk in zip(failures, policy_ids, strict=True) if pk == self.policy.pk]
 
     def _list_matches(self) -> dict[LetterFacts, int]:
-        """Return the failures that have been seen and that the policy would match if it were first."""
+        """Return the failures of recent letters that the policy would match if it were first in the list.
+
+        Each failure is mapped to the highest number of attempts that any of its letters has had.
+        """
         policy = self.policy
         selectors = {"error_class": policy.error_class, "error_code": policy.error_code, "known_cause": policy.cause}
         letters = known.select_letters(policy.source, policy.message_type).alias(known_cause=_CAUSE)
@@ -241,6 +270,7 @@ class Preview:
         return {failure: max_attempts[failure] for failure in matches}
 
     def _find_doubt(self) -> str:
+        """Return a message with the first reason why the policy may match no letter, or "" if there is none."""
         policy = self.policy
         if hidden_by := order.find_hidden(self.policies).get(policy.pk):
             return _("It is hidden by an earlier policy: %(names)s.") % {"names": _quote(hidden_by)}
@@ -263,7 +293,7 @@ class Preview:
 
 
 def describe_deletion(policy: RecoveryPolicy) -> list[str]:
-    """Return what happens to the open letters if a policy is deleted."""
+    """Return sentences that say what would happen to the open letters if `policy` were deleted."""
     simulation = simulate(PolicyChange(before=policy, after=None))
     no_longer_automatic = sum(simulation.counts.get(effect, 0) for effect in (Effect.MANUAL, Effect.HELD))
     counts = {
@@ -276,7 +306,11 @@ def describe_deletion(policy: RecoveryPolicy) -> list[str]:
 
 
 def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPolicy]) -> Iterator[str]:
-    """Yield how many letters are retried on the running builds as soon as a change is saved, including held ones."""
+    """Yield a sentence that says how many letters would be retried as soon as `change` is saved, if there are any.
+
+    A policy that retries after a deploy does not wait for the next deploy: it also retries letters on the builds that
+    are running now. The count includes letters that are held because they have reached their policy's limit.
+    """
     old_policies, new_policies = change.get_policy_sets(policies)
     retries = load_section(
         "deploy retries",
@@ -285,11 +319,11 @@ def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPo
     if retries is None:
         yield _("Letters that have not failed on the running build may be retried at once. The count did not finish.")
         return
-    before, after = retries
+    before, after = retries  # Each maps the ID of a letter that would be retried to the ID of its policy.
     own_id = change.after.pk if change.after else None
     ids = [letter_id for letter_id, policy_id in after.items() if policy_id == own_id or letter_id not in before]
     if any(policy and policy.message_type for policy in (change.before, change.after)):
-        ids = exclude_masked_types(ids)
+        ids = exclude_masked_types(ids)  # The count must not reveal whether a masked name matches the pattern.
     is_truncated = len(after) == MAX_COUNTED
     if ids or is_truncated:
         suffix = "+" if is_truncated else ""
@@ -301,6 +335,7 @@ def _describe_deploy_retries(change: PolicyChange, policies: Sequence[RecoveryPo
 
 
 def format_open_letters(count: int, simulation: Simulation) -> str:
+    """Return a phrase such as "3 open letters", with "at least" if the simulation did not check every letter."""
     if simulation.is_complete:
         text = ngettext("%(count)s open letter", "%(count)s open letters", count)
     else:
@@ -309,11 +344,12 @@ def format_open_letters(count: int, simulation: Simulation) -> str:
 
 
 def format_error(name: str, code: str) -> str:
-    """Return "class [code]", without the parts that are empty."""
+    """Format an error class and code as "name [code]", leaving out whichever is empty."""
     return f"{name} [{code}]".lstrip() if code else name
 
 
 def _describe_unseen_error(policy: RecoveryPolicy, seen: Sequence[tuple[str, str]]) -> str:
+    """Say that no letter has the policy's error, and suggest the most similar (class, code) pairs in `seen`."""
     error = format_error(policy.error_class, policy.error_code)
     text = _("No such letter has the error %(error)s. A class needs its module, and matches no subclass.")
     sentences = [text % {"error": display_name(error)}]

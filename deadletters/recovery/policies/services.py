@@ -1,6 +1,13 @@
-"""Add, change, move and delete policies. Each change cancels the recoveries that the list no longer allows.
+"""Add, change, move and delete recovery policies.
 
-Each service takes the policies' lock before any other, and only then reads the list.
+Each service checks permissions, changes the list and writes an audit entry in one transaction. It also cancels the
+queued recoveries that the new list no longer allows, and returns them as a `Cancellation`. It calls `lock_policies`
+before it takes any other lock or reads the list.
+
+A user's permissions can be limited to some sources. Such a user must not *override* a global policy (one without a
+source) by making an earlier policy send its letters. For example, if a global policy leaves "*.charge" to operators, a
+user who is limited to billing may not put an automatic policy for "billing.*" above it. The `_check_*` functions
+enforce this rule.
 """
 
 from collections.abc import Sequence
@@ -27,12 +34,19 @@ from deadletters.recovery.policies import order
 
 
 def get_version(policy: RecoveryPolicy) -> str:
-    """Return a digest of a policy's values. A move does not change it."""
+    """Return a digest of all fields of a policy except its position, with which to detect concurrent edits."""
     return get_digest(model_to_dict(policy, exclude=["position"]))
 
 
 def authorize(user: Any, permission: str, *policies: RecoveryPolicy) -> log.Actor:
-    """Check a model permission for the policies' sources. Any change can make letters due, so it also needs RECOVER."""
+    """Check that `user` has `permission` for the sources of `policies`, and return the actor for the audit log.
+
+    The user also needs the `RECOVER` permission, because any change to a policy can cause letters to be sent. A global
+    policy requires both permissions for all sources.
+
+    Raises:
+        PermissionDenied: The user lacks either permission.
+    """
     source_names = {policy.source for policy in policies}
     sources = None if "" in source_names else source_names
     log.authorize(user, RECOVER, sources=sources)
@@ -40,7 +54,14 @@ def authorize(user: Any, permission: str, *policies: RecoveryPolicy) -> log.Acto
 
 
 def authorize_save(user: Any, before: RecoveryPolicy | None, after: RecoveryPolicy) -> log.Actor:
-    """Check the permissions for a new or changed policy. A change that may send more needs those of a new one too."""
+    """Check that `user` may save the policy `after`, and return the actor for the audit log.
+
+    `before` is the stored policy, or None for a new policy. A change that may cause more letters to be sent requires
+    the permission to add policies, as well as the permission to change them.
+
+    Raises:
+        PermissionDenied: The user lacks a permission, or would override a global policy that they may not change.
+    """
     if before is None:
         actor = authorize(user, ADD_POLICY, after)
         _check_overrides(user, after, _list_later(after))
@@ -54,7 +75,7 @@ def authorize_save(user: Any, before: RecoveryPolicy | None, after: RecoveryPoli
 
 
 def _list_later(policy: RecoveryPolicy) -> list[RecoveryPolicy]:
-    """Return the policies that would follow one if it were saved, apart from the defaults."""
+    """Return the policies that would come after `policy` if it were saved, except the default policies."""
     placed = copy(policy)
     placed.pk = policy.pk or order.UNSAVED_ID
     policies = order.place(placed, list(RecoveryPolicy.objects.all()))
@@ -63,7 +84,10 @@ def _list_later(policy: RecoveryPolicy) -> list[RecoveryPolicy]:
 
 
 def _check_overrides(user: Any, policy: RecoveryPolicy, later_policies: Sequence[RecoveryPolicy]) -> None:
-    """Refuse to let a source's policy send the letters of a later, global policy that the user may not change."""
+    """Raise `SourceDenied` if `policy` could send letters that match a global policy among `later_policies`.
+
+    The check applies only if `policy` has a source, and `user` may not change the policies of every source.
+    """
     if not (policy.source and policy.can_send) or get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
         return
     for later in later_policies:
@@ -73,7 +97,10 @@ def _check_overrides(user: Any, policy: RecoveryPolicy, later_policies: Sequence
 
 
 def _check_successors(user: Any, policy: RecoveryPolicy) -> None:
-    """Apply `_check_overrides` to the policies that get the letters which a stored policy gives up."""
+    """Raise `SourceDenied` if removing or narrowing `policy` could let a later policy override a global policy.
+
+    The letters that `policy` no longer matches pass to the later policies that overlap it, so each of those is checked.
+    """
     if get_allowed_sources(user, CHANGE_POLICY, RECOVER).is_all:
         return
     successors = [later for later in _list_later(policy) if order.overlap(policy, later)]
@@ -82,10 +109,12 @@ def _check_successors(user: Any, policy: RecoveryPolicy) -> None:
 
 
 def _may_send_more(before: RecoveryPolicy, after: RecoveryPolicy) -> bool:
+    """Return True if changing a policy from `before` to `after` could send more letters, or send them sooner."""
     if any(getattr(before, name) != getattr(after, name) for name in RecoveryPolicy.SELECTORS):
-        return True  # The letters that leave even a manual policy may reach an automatic one.
+        return True  # Even for a manual policy: letters that no longer match it may match an automatic policy.
     if after.retries_after_deploy and not before.retries_after_deploy:
         return True
+    # `PolicyMode` lists the modes in the order of how much they send.
     return after.is_automatic and (
         PolicyMode.values.index(after.mode) > PolicyMode.values.index(before.mode)
         or after.max_recoveries > before.max_recoveries
@@ -95,10 +124,20 @@ def _may_send_more(before: RecoveryPolicy, after: RecoveryPolicy) -> bool:
 
 @transaction.atomic
 def save_policy(policy: RecoveryPolicy, *, user: Any, version: str = "") -> Cancellation:
-    """Save the instance of a valid `PolicyForm`. A new policy gets its place from `order.place`.
+    """Save a new or changed policy, at the position that `order.place` chooses.
+
+    Args:
+        policy: The instance of a valid `PolicyForm`.
+        user: The acting user.
+        version: The result of `get_version` when the user opened the form, or "" to skip that check.
+
+    Returns:
+        The recoveries that were cancelled because of the change.
 
     Raises:
-        StaleChange: The policy has been deleted, or no longer has `version`, or its selectors have just been taken.
+        PermissionDenied: See `authorize_save`.
+        StaleChange: Since the form was opened, the policy has been deleted or changed, or another policy with the same
+            selectors has been saved.
     """
     lock_policies()
     policies = list(RecoveryPolicy.objects.all())
@@ -111,7 +150,7 @@ def save_policy(policy: RecoveryPolicy, *, user: Any, version: str = "") -> Canc
         return Cancellation()
 
     if before:
-        order.place(policy, policies)
+        order.place(policy, policies)  # Sets `policy.position`.
     policy.save()
     if before is None:
         RecoveryPolicy.objects.bulk_update(order.place(policy, policies), ["position"])
@@ -126,13 +165,17 @@ def save_policy(policy: RecoveryPolicy, *, user: Any, version: str = "") -> Canc
 
 
 def find_duplicate(policy: RecoveryPolicy) -> RecoveryPolicy | None:
-    """Return another policy that has the same selectors."""
+    """Return another stored policy that has exactly the same selectors as `policy`, or None."""
     return RecoveryPolicy.objects.filter(**model_to_dict(policy, policy.SELECTORS)).exclude(pk=policy.pk).first()
 
 
 @transaction.atomic
 def delete_policy(policy_id: int, *, user: Any) -> Cancellation:
-    """Delete a policy, unless someone else already has."""
+    """Delete a policy, and return the recoveries that this has cancelled. Do nothing if it no longer exists.
+
+    Raises:
+        PermissionDenied: The user may not delete the policy, or a later policy would then override a global policy.
+    """
     lock_policies()
     policy = RecoveryPolicy.objects.filter(pk=policy_id).first()
     if policy is None:
@@ -147,15 +190,21 @@ def delete_policy(policy_id: int, *, user: Any) -> Cancellation:
 
 @transaction.atomic
 def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[int] = ()) -> Cancellation | None:
-    """Move a policy past its neighbour. Return None if it has none, or has already passed it. Defaults do not move.
+    """Move a policy one place up or down, by swapping it with its neighbour.
 
     Args:
-        policy_id: The policy.
-        is_up: Move it up, rather than down.
+        policy_id: The ID of the policy to move.
+        is_up: True to move the policy up, and False to move it down.
         user: The acting user.
-        seen_ids: The list that the user saw, which says who the neighbour is. By default, the current list.
+        seen_ids: The policy IDs in the order that the user saw. The neighbour is taken from this list, so that a
+            repeated request does not move the policy twice. If the list lacks the policy, the current order is used.
+
+    Returns:
+        The recoveries that were cancelled because of the move, or None if nothing was moved. That is the case for a
+            default policy, and for a policy that has no such neighbour or has already passed it.
 
     Raises:
+        PermissionDenied: The user may not make this change.
         RecoveryPolicy.DoesNotExist: The policy has been deleted.
     """
     lock_policies()
@@ -164,7 +213,7 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
     policies = list(RecoveryPolicy.objects.filter(is_default=False))
     current_ids = [stored.pk for stored in policies]
     seen_ids = [pk for pk in seen_ids if pk in current_ids] if policy_id in seen_ids else current_ids
-    if policy_id not in seen_ids:
+    if policy_id not in seen_ids:  # It is a default policy.
         return None
     seen_index = seen_ids.index(policy_id)
     upper_index = seen_index - 1 if is_up else seen_index
@@ -172,14 +221,15 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
         return None
     start = current_ids.index(seen_ids[upper_index])
     end = current_ids.index(seen_ids[upper_index + 1])
-    if start >= end:
+    if start >= end:  # The two policies have already been swapped.
         return None
 
     section = policies[start : end + 1]
-    # A swap affects only the letters that both policies match.
+    # Swapping two neighbours affects only the letters that both match, and `policy` covers all of those. The section is
+    # longer if another user has since moved other policies between the two.
     affected = [policy] if len(section) == 2 else section
     authorize(user, CHANGE_POLICY, *affected)
-    if any(lower.can_send for lower in section[1:]):
+    if any(lower.can_send for lower in section[1:]):  # A policy that moves up may then send more letters.
         authorize(user, ADD_POLICY, *affected)
         _check_move_overrides(user, section)
     policies[start : end + 1] = order.swap(section, seen_ids)
@@ -193,13 +243,19 @@ def move_policy(policy_id: int, *, is_up: bool, user: Any, seen_ids: Sequence[in
 
 
 def _check_move_overrides(user: Any, section: Sequence[RecoveryPolicy]) -> None:
-    """Check the overrides of each policy that can pass another of the section, and so take over its letters."""
+    """Raise `SourceDenied` if reordering the adjacent policies in `section` could override a global policy.
+
+    Each policy is checked as if it had moved above every earlier policy in `section` that it overlaps.
+    """
     for upper, lower in combinations(section, 2):
         if order.overlap(upper, lower):
             _check_overrides(user, lower, [upper, *_list_later(lower)])
 
 
 def _apply(change: PolicyChange) -> tuple[dict[str, Any], Cancellation]:
-    """Apply a saved change to existing letters. Return its effects, for the audit entry, and what it has cancelled."""
+    """Apply a saved change of a policy to the existing letters.
+
+    Return a summary of the effects for the audit entry, and the recoveries that were cancelled.
+    """
     cancellation = apply_change(change)
     return {"letters": simulate(change).as_json(), **cancellation.as_json()}, cancellation
