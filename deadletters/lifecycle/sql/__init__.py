@@ -1,4 +1,8 @@
-"""The SQL functions and triggers that change letters, and the values of their placeholders.
+"""The SQL functions and triggers that change letters.
+
+The `.sql` files are templates. This module lists them in `FILES`, and defines the values of their `{{placeholders}}`:
+`CONSTANTS` for every file, and `SNAPSHOTS` for the files that are rendered once for each queue table. `migrate`
+installs the result of `render_definitions`.
 
 - `rules/` decides what may happen to a letter. Start with `decide.sql`.
 - `arrival/` creates letters from failed messages.
@@ -6,6 +10,15 @@
 - `recovery/` sends letters again, and records the outcomes.
 
 `docs/sql.md` explains the templates, every placeholder, the lock order and the planner workarounds.
+
+Terms:
+
+- A letter's *snapshot* is `DeadLetter.source_row`: a JSON copy of its message's columns, from which a recovery rebuilds
+  the message.
+- An *occurrence* is one failure of a letter. It also records the recovery that followed that failure.
+- An *item* is one letter in one recovery run.
+- A *token* records one recovery whose message goes to another system.
+- A *disposition* is an operator's decision about a letter, such as a hold or "Retry now".
 """
 
 import json
@@ -80,14 +93,17 @@ FILES = [
 
 
 def _render_values(values: Iterable[object]) -> str:
+    """Return values as comma-separated SQL literals, such as `'a', 2`."""
     return ", ".join(Literal(value.value if isinstance(value, Enum) else value).as_string(None) for value in values)
 
 
 def _render_rows(rows: Iterable[Iterable[object]]) -> str:
+    """Return rows for an SQL `VALUES` list, such as `('a', 1), ('b', 2)`."""
     return ",\n           ".join(f"({_render_values(row)})" for row in rows)
 
 
 def _define_column(name: str) -> str:
+    """Return an SQL column definition for a field of `DeadLetter`, such as `cause text`."""
     return f"{name} integer" if isinstance(DeadLetter._meta.get_field(name), IntegerField) else f"{name} text"
 
 
@@ -150,6 +166,7 @@ SNAPSHOT_COLUMNS: Mapping[str, list[str]] = {
 
 
 def _build_snapshot_sql(columns: list[str]) -> str:
+    """Return an SQL expression that copies these columns of the message row `g` into a JSON object."""
     # to_jsonb on a row is three times faster than jsonb_build_object.
     names = ", ".join(f"g.{name}" for name in columns)
     return f"(SELECT to_jsonb(k) FROM (SELECT {names}) k)"  # noqa: S608 - columns of this module
@@ -158,6 +175,8 @@ def _build_snapshot_sql(columns: list[str]) -> str:
 _MESSAGE_STATUS = InboxMessage._meta.get_field("status").db_default
 _EVENT_STATUS = PerspectiveEvent._meta.get_field("status").db_default
 
+# The placeholders that the inbox and the outbox share. In these SQL fragments, `g` is the failed message's row, `l` is
+# the letter, `r` is the row that is rebuilt from the snapshot, and `s` is the request to recover the letter.
 _MESSAGE_PLACEHOLDERS = {
     "message_type": "g.message_type",
     "destination": "NULL::text",
@@ -169,6 +188,8 @@ _MESSAGE_PLACEHOLDERS = {
     "restore_raw": "l.envelope_raw",
     "blocks_stream": "false",
 }
+# The metadata of a recovered message. Its key `original_id` is the message's ID before the payload was edited, and is
+# removed if the original payload has been restored.
 _METADATA = """CASE
            WHEN s.original_id IS NOT DISTINCT FROM l.original_id OR jsonb_typeof(l.metadata) <> 'object' THEN l.metadata
            WHEN s.original_id IS NULL THEN l.metadata - 'original_id'
@@ -219,6 +240,7 @@ _RESET_COLUMNS = {
 
 
 def _list_restored_columns(columns: list[str], prefix: str = "") -> str:
+    """Return, as an SQL list, the columns that a recovery copies from the snapshot, each preceded by `prefix`."""
     return ", ".join(f"{prefix}{name}" for name in columns if name not in _RESET_COLUMNS)
 
 
@@ -232,9 +254,9 @@ SNAPSHOTS: Mapping[str, Mapping[str, str]] = {
     }
     for table, names in WORK_TABLES.items()
 }
-"""`WORK_TABLES` with the placeholders for dead-lettering and recovery added."""
+"""The placeholders of each queue table: those of `WORK_TABLES`, and those for dead-lettering and recovery."""
 
 
 def render_definitions() -> str:
-    """Return the SQL of this app's files."""
+    """Return the SQL of all `FILES` as one script, with every placeholder replaced."""
     return render_files([SQL_DIR / name for name in FILES], SNAPSHOTS, CONSTANTS)

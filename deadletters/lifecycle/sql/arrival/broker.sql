@@ -1,3 +1,6 @@
+-- Create letters for messages that the inbox rejected on receipt from a broker. These messages never had a row in a
+-- queue, so move.sql cannot dead-letter them.
+
 -- Creates letters with the source `broker` for messages that the inbox rejected on receipt.
 --
 -- p_letters: array of {dead_letter_id, source_id, stream_id, message_type, destination, event_data, metadata,
@@ -5,6 +8,7 @@
 --     event_data and metadata are JSON text.
 -- p_bodies: the exact bytes of each message, in the same order.
 -- Returns the number of letters created. A message that already has a letter is ignored.
+-- Locks: as deadletters_record_failures.
 CREATE FUNCTION deadletters_store_broker_letters(
     p_letters jsonb, p_bodies bytea[], p_instance_id uuid, p_generation text,
     p_now timestamptz DEFAULT clock_timestamp()
@@ -12,6 +16,7 @@ CREATE FUNCTION deadletters_store_broker_letters(
 DECLARE
     v_created jsonb;
 BEGIN
+    -- WITH ORDINALITY numbers the objects of p_letters, so that n.number selects each message's bytes in p_bodies.
     WITH letters AS (
         INSERT INTO wh_dead_letters AS l (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,

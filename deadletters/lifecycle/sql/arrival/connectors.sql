@@ -1,16 +1,27 @@
--- Import the letters of connectors and queue their redelivery. receipts.sql records its outcome.
+-- Import the failures that connectors report (deadletters_import), and queue the messages that send those letters back
+-- to their source (deadletters_emit_redeliveries). recovery/receipts.sql records the outcome of such a recovery.
 --
--- An imported letter has an origin, and its source_table is the name of its connector.
+-- Terms:
+--   - An *imported letter* has an `origin`, a JSON object that says where it came from. Its source_table is the name of
+--     its connector.
+--   - A *report* is a connector's description of one failure.
+--   - A *token* (RecoveryToken) identifies one recovery. The message carries it, so that a later failure can be matched
+--     with the letter. To *reopen* a letter is to record such a failure on it.
+--   - A *remote source* is another service whose workers report and fetch recoveries over HTTP.
+--
+-- docs/sql.md explains the placeholders, the lock order and the planner workarounds.
 
--- Adds the warnings of a new report to those of a letter. See warnings.sql for their keys.
+-- Returns a letter's warnings p_old with the warnings p_new of a new report added, without duplicates.
+-- rules/warnings.sql describes their keys.
 --
--- Those beyond the twentieth become one for each code. It names no delivery, so no evidence clears it.
+-- To bound the size, the warnings after the first 20 are combined into one for each code. A combined warning names no
+-- delivery, so a later report about a delivery cannot clear it.
 CREATE FUNCTION deadletters_merge_warnings(p_old jsonb, p_new jsonb, p_now timestamptz) RETURNS jsonb
 LANGUAGE sql STABLE AS $$
     WITH distinct_warnings AS (
         SELECT w.code, w.text, w.delivery, bool_and(w.has_receipts IS TRUE) AS has_receipts,
                max(coalesce(w.failed_at, p_now)) FILTER (WHERE w.code = 'in_flight') AS failed_at,
-               -- Each report starts a wait again.
+               -- A warning of the class 'wait' restarts its timeout with each report. Any other keeps its first time.
                CASE WHEN w.code IN (SELECT r.code FROM (VALUES {{warning_rules}}) AS r(code, class) WHERE r.class = 'wait')
                     THEN max(coalesce(w.since, p_now)) ELSE min(coalesce(w.since, p_now)) END AS since,
                row_number() OVER (ORDER BY min(e.number)) AS number
@@ -23,10 +34,13 @@ LANGUAGE sql STABLE AS $$
       FROM (SELECT code, min(text) AS text, CASE WHEN count(*) = 1 THEN min(delivery) END AS delivery,
                    max(failed_at) AS failed_at, max(since) AS since, nullif(bool_and(has_receipts), false) AS has_receipts,
                    min(number) AS number
+              -- Warnings 1 to 20 each form a group of their own. The later ones share the number 21.
               FROM distinct_warnings d GROUP BY code, least(d.number, 21)) w
 $$;
 
--- Records when the messages of recoveries left their queues for good. p_reports: as for deadletters_import.
+-- Sets dequeued_at on the token of each report whose message the broker will not deliver again.
+--
+-- p_reports: see p_messages of deadletters_import. Locks: the tokens.
 CREATE FUNCTION deadletters_dequeue_tokens(p_reports jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     UPDATE deadletters_recovery_tokens t SET dequeued_at = greatest(t.dequeued_at, coalesce(r.reported_at, p_now))
@@ -34,15 +48,21 @@ BEGIN
      WHERE t.id = r.token_id AND r.is_dequeued;
 END $$;
 
--- Returns an envelope with the JSON text that a worker has reported for its body, or unchanged if p_decoded is NULL.
+-- Returns p_envelope with its key `decoded` set to p_decoded, which is the body as a worker has decoded it into JSON
+-- text. Returns p_envelope unchanged if p_decoded is NULL.
 CREATE FUNCTION deadletters_set_decoded(p_envelope jsonb, p_decoded text) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN p_decoded IS NULL THEN p_envelope ELSE p_envelope || jsonb_build_object('decoded', p_decoded) END
 $$;
 
--- Returns {"parameters": ...} for a letter that has another report, or {} if the names of its arguments are unknown.
+-- Returns the metadata keys `parameters` and `hidden_arguments` for a letter that gets another report. Either key is
+-- omitted if it is unknown. common/calls.py describes them.
 --
--- The first names stay, because those of a later build may not fit the body, and would then unmask it. A report of
--- another type is that of a task's replacement. The result also has the hidden_arguments of both reports.
+-- `parameters` has the names of the task's parameters, which decide the arguments that are masked. The letter keeps its
+-- first names, because a later build's names may not fit the body and would then unmask it. If the two reports hide
+-- different arguments, both args and kwargs are hidden.
+--
+-- p_old, p_new: the metadata of the letter and of the report.
+-- p_is_same_type: false if the report is about a task that replaced the letter's task. Its names are then ignored.
 CREATE FUNCTION deadletters_merge_parameters(p_old jsonb, p_new jsonb, p_is_same_type boolean) RETURNS jsonb
 LANGUAGE sql STABLE AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -51,8 +71,10 @@ LANGUAGE sql STABLE AS $$
                                         ELSE coalesce(p_old -> 'hidden_arguments', p_new -> 'hidden_arguments') END))
 $$;
 
--- Returns p_metadata with the header that makes recoveries skip the task's workflow, if p_other has it.
--- See client/messaging/workflows.py, and common/typed_json.py for $pairs.
+-- Returns p_metadata with the header deadletters-workflow-sent copied from the metadata p_other, if p_other has it. The
+-- header stops a recovery from sending the task's workflow again; see client/messaging/workflows.py.
+--
+-- Either argument can store its headers as an object, or as a "$pairs" list of [name, value]; see common/typed_json.py.
 CREATE FUNCTION deadletters_merge_workflow_sent(p_metadata jsonb, p_other jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN task_id IS NULL OR p_metadata #> '{headers, $pairs}' @> jsonb_build_array(pair) THEN p_metadata
                 WHEN p_metadata -> 'headers' ? '$pairs' THEN jsonb_insert(p_metadata, '{headers, $pairs, -1}', pair, true)
@@ -62,15 +84,16 @@ CREATE FUNCTION deadletters_merge_workflow_sent(p_metadata jsonb, p_other jsonb)
            jsonb_build_array('deadletters-workflow-sent', task_id) AS pair
 $$;
 
--- Returns {"worker": ...} for the origin of a worker's report, or {} for any other origin.
+-- Returns {"worker": ...} if p_origin belongs to a report from a Celery worker, and otherwise an empty object.
 CREATE FUNCTION deadletters_get_worker(p_origin jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
                'worker', CASE WHEN p_origin ->> 'side' = 'worker' THEN p_origin -> 'imported_from' END))
 $$;
 
--- Returns the imported letters, of any source, whose messages have one of these ids or had it before an edit.
+-- Returns the ids of the imported letters, of any source, whose message has one of p_source_ids or had it before an
+-- edit.
 --
--- The lookups are written as in deadletters_find_letters, and for the same reason.
+-- ">= AND <=" with ORDER BY stands for "=". It forces the use of the right index; see deadletters_find_letters.
 CREATE FUNCTION deadletters_find_imported(p_source_ids uuid[]) RETURNS TABLE (dead_letter_id uuid)
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
@@ -85,15 +108,21 @@ BEGIN
      WHERE l.origin IS NOT NULL;
 END $$;
 
--- Creates and reopens the letters of imported messages.
+-- Creates a letter for each new imported message, and reopens the letters of the others.
 --
--- A reopened letter keeps its body and any route. With keeps_message, it also keeps its original headers and destination.
--- It keeps its warnings, because most of them stay true, and adds those of the new failure.
+-- A reopened letter keeps its body and any route. It also keeps its warnings, because most of them stay true, and gains
+-- those of the new failure.
 --
--- p_messages: array of objects, at most one per letter, built by connectors/importing/rows.py. token_id and token_cycle are set
---     if the letter was matched by a token. ends_recovery: the failure is proof that a recovery has failed, namely that
---     of token_id or, without one, the latest. For item_id and recovered_number, see deadletters_record_failures.
---     reported_at: the consumer's own time of the failure. is_dequeued: the broker will not deliver the message again.
+-- p_connector: the name of the connector.
+-- p_messages: array of objects, at most one per letter, built by connectors/importing/rows.py. Most keys are values for
+--     the letter's columns. These are not:
+--     is_new: the letter does not exist yet.
+--     keeps_message: a reopened letter also keeps its original headers and destination.
+--     token_id, token_cycle: the token by which the letter was matched, if any.
+--     ends_recovery: the failure proves that a recovery has failed: that of token_id or, without a token, the latest.
+--     item_id, recovered_number: see deadletters_record_failures.
+--     reported_at: the time of the failure on the consumer's own clock.
+--     is_dequeued: the broker will not deliver the message again.
 -- p_bodies: the bytes of each message, in the same order.
 -- Locks: as deadletters_record_failures. The caller has locked the existing letters.
 CREATE FUNCTION deadletters_import(
@@ -104,11 +133,12 @@ DECLARE
         p_messages, jsonb_build_object('source_table', p_connector, 'cause', 'imported'), p_now);
     v_failures jsonb;
 BEGIN
-    -- RabbitMQ repeats the time of the first failure, which says nothing about the order of this one.
+    -- 1. Record each failure on the token that it carried, or else on the letter's latest token.
     UPDATE deadletters_recovery_tokens t
        SET failed_at = greatest(t.failed_at, CASE WHEN f.ends_recovery THEN f.failed_at END),
            copy_failed_at = greatest(t.copy_failed_at, CASE WHEN f.ends_recovery IS NOT TRUE THEN f.failed_at END)
       FROM (SELECT token.id, m.ends_recovery,
+                   -- RabbitMQ repeats the time of the first failure, so use p_now unless the time is later.
                    CASE WHEN m.failed_at > l.first_dead_lettered_at THEN m.failed_at ELSE p_now END AS failed_at
               FROM jsonb_to_recordset(p_messages) AS m(
                    dead_letter_id uuid, is_new boolean, token_id bigint, ends_recovery boolean, failed_at timestamptz)
@@ -119,13 +149,16 @@ BEGIN
              WHERE NOT m.is_new) f
      WHERE t.id = f.id;
     PERFORM deadletters_dequeue_tokens(p_messages, p_now);
+    -- 2. Cancel any recovery of these letters that is still waiting in the outbox.
     PERFORM deadletters_withdraw_unsent(array_agg(m.dead_letter_id), p_now)
        FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean) WHERE NOT m.is_new HAVING count(*) > 0;
 
+    -- 3. Insert the new letters ("created"), and update the existing ones ("reopened").
     WITH messages AS MATERIALIZED (
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp,
                CASE WHEN m.is_dequeued AND m.token_id IS NULL THEN coalesce(m.reported_at, p_now) END AS dequeued_at,
-               -- Beat has made a periodic call, so it is no recovery that has come back.
+               -- A new letter may be a failed recovery that has lost its token, and then inherits the earlier count of
+               -- sends. That does not apply to a periodic call, which Celery beat has made.
                CASE WHEN m.is_new AND NOT m.origin ? 'is_periodic'
                     THEN deadletters_get_inherited_count(p_connector, m.origin ->> 'digest', p_now) ELSE 0 END AS sends
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
@@ -169,7 +202,7 @@ BEGIN
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
                                 ELSE '{}' END
                         || CASE WHEN l.origin ? 'route' THEN jsonb_build_object('route', l.origin -> 'route') ELSE '{}' END,
-               -- An outbox letter is not sent through the connector that warns.
+               -- A letter without an origin is recovered through the outbox, so the connector's warnings do not apply.
                warnings = CASE WHEN m.warnings IS NULL OR l.origin IS NULL THEN l.warnings
                                ELSE deadletters_merge_warnings(l.warnings, m.warnings, p_now) END,
                last_failed_at = greatest(coalesce(l.last_failed_at, l.dead_lettered_at), coalesce(m.reported_at, p_now)),
@@ -185,7 +218,8 @@ BEGIN
                                        THEN m.dead_lettered_at ELSE p_now END,
                dead_lettered_by = NULL, error_fingerprint = m.fingerprint,
                error_fingerprint_version = m.fingerprint_version, fingerprint_checked_at = NULL,
-               -- The message can return before the outbox has recorded its redelivery, which then changes nothing.
+               -- If the failure arrives before the outbox has recorded the send, advance the cycle here.
+               -- deadletters_settle_redelivered then leaves the letter's status alone.
                cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
                occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
                (recovery_status, hold_reason) = (SELECT * FROM deadletters_get_state_after_failure(
@@ -201,7 +235,7 @@ BEGIN
             UNION ALL
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
-    -- A receipt may have overtaken the report of an earlier failure.
+    -- 4. Reports can arrive out of order. Mark a letter as recovered again if it has a receipt for a later success.
     PERFORM deadletters_apply_event(array_agg(m.dead_letter_id), 'succeed', p_now)
        FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean)
       WHERE CASE WHEN NOT m.is_new THEN EXISTS (
@@ -210,10 +244,14 @@ BEGIN
      HAVING count(*) > 0;
 END $$;
 
--- Records the second report of failures that are already stored. See connectors/importing/sightings.py. The status of a letter
--- changes only if its policy says so. A worker's report replaces the error, because a broker knows no traceback.
+-- Records the second report of failures that are already stored. A Celery task that is rejected into a dead-letter
+-- queue is reported twice, by the worker and by the broker's connector, in either order. Each report is a *sighting*;
+-- see connectors/importing/sightings.py.
 --
--- p_reports: as for deadletters_import, with is_from_worker and the number of the occurrence.
+-- A worker's report replaces the stored error, because a broker knows no traceback. The letter's status changes only if
+-- its policy says so.
+--
+-- p_reports: like p_messages of deadletters_import, with is_from_worker and the `number` of the occurrence.
 -- Locks: occurrences, subjects, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_pair_sightings(p_reports jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
@@ -221,6 +259,7 @@ DECLARE
     v_ids uuid[] := ARRAY(SELECT r.dead_letter_id FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid));
     v_errors jsonb := jsonb_path_query_array(p_reports, '$[*] ? (@.is_from_worker == true)');
 BEGIN
+    -- 1. Merge the report's details into the letter.
     UPDATE wh_dead_letters l
        SET origin = l.origin || jsonb_build_object('sightings', r.origin -> 'sightings')
                     || deadletters_get_worker(r.origin),
@@ -230,7 +269,9 @@ BEGIN
                l.dequeued_at, CASE WHEN r.is_dequeued AND r.token_id IS NULL THEN coalesce(r.reported_at, p_now) END),
            metadata = l.metadata || deadletters_merge_parameters(l.metadata, r.metadata, l.message_type = r.message_type),
            envelope = deadletters_set_decoded(l.envelope, r.decoded),
-           -- Whoever is about to recover the letter must see a new warning first. Names renumber an editor's masks.
+           -- Add 1, which makes open pages stale, if the warnings, the masking or the decoded body may have changed. An
+           -- operator must see a new warning before recovering, and new parameter names renumber the masks in the
+           -- payload editor.
            row_version = l.row_version + (deadletters_merge_warnings(l.warnings, r.warnings, p_now)
                                               IS DISTINCT FROM deadletters_merge_warnings(l.warnings, NULL, p_now)
                                           OR (r.metadata ? 'parameters' AND NOT l.metadata ? 'parameters')
@@ -243,6 +284,7 @@ BEGIN
      WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id;
     PERFORM deadletters_dequeue_tokens(p_reports, p_now);
 
+    -- 2. Store a worker's error on the occurrence, and also on the letter if that occurrence is its latest.
     WITH errors AS MATERIALIZED (
         SELECT * FROM jsonb_to_recordset(v_errors) AS r(
                dead_letter_id uuid, number integer, failure_reason integer, source_reason text, error_text text,
@@ -267,7 +309,8 @@ BEGIN
     PERFORM deadletters_write_subjects(v_errors);
     PERFORM deadletters_apply_policies(v_ids, p_now);
 
-    -- The recovery before that failure was judged by the broker's error.
+    -- 3. The outcome of the preceding recovery was based on the broker's error. Compute it again from the worker's
+    --    error.
     WITH judged AS (
         UPDATE deadletters_occurrences b
            SET outcome = CASE WHEN deadletters_failed_again(b, 'imported', r.error_text, r.fingerprint, r.fingerprint_version)
@@ -282,7 +325,8 @@ BEGIN
       FROM judged j WHERE i.item_id = j.recovery_item_id AND i.state IN ('failed_again', 'failed_differently');
 END $$;
 
--- Returns whether RabbitMQ would deliver a letter with a routing key that is not the name of its destination.
+-- Returns true if RabbitMQ would redeliver a letter with a routing key that differs from p_destination, the name of its
+-- queue. This never applies to a Celery task. The result can be NULL if the letter has no known routing key.
 CREATE FUNCTION deadletters_keeps_routing_key(p_metadata jsonb, p_origin jsonb, p_destination text) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT p_origin ->> 'message_format' IS DISTINCT FROM 'celery'
@@ -291,17 +335,22 @@ LANGUAGE sql IMMUTABLE AS $$
                NOT IN (p_destination, coalesce(p_origin #>> '{route, imported}', p_destination))
 $$;
 
--- Returns whether a Celery task has positional arguments whose names are unknown, or may have if its body is not JSON.
--- See common/calls.py for the stored names. The first two conditions save reading the body of most letters.
--- It has no subquery, so that PostgreSQL inlines it.
+-- Returns true if a letter's Celery task has positional arguments whose names are unknown, or may have some because its
+-- body is not JSON. common/calls.py describes the stored `parameters`, such as "user, password, *rest".
+--
+-- The first two cases save reading the body of most letters. The function has no subquery, so that PostgreSQL inlines
+-- it.
 CREATE FUNCTION deadletters_has_unnamed_arguments(p_metadata jsonb, p_origin jsonb, p_envelope jsonb) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_origin ->> 'message_format' IS DISTINCT FROM 'celery' THEN false
+                -- The names are known, and there is no "*", as in "user, password".
                 WHEN p_metadata ->> 'parameters' ~ '^[^;*]+(;|$)' THEN false
+                -- The body lists its arguments. Are there more of them than names before the "*"?
                 WHEN jsonb_typeof(coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}')) = 'array'
                 THEN jsonb_array_length(coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}'))
                      > cardinality(string_to_array(
                            rtrim(substring(coalesce(p_metadata ->> 'parameters', '') FROM '^[^;*]*'), ', '), ','))
+                -- The arguments cannot be counted, so assume that a task with a "*" has unnamed ones.
                 ELSE coalesce(p_metadata ->> 'parameters' ~ '^[^;]*[*]', false) END
 $$;
 
@@ -320,18 +369,19 @@ BEGIN
            SELECT m.dead_letter_id FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid)));
 END $$;
 
--- Inserts an outbox message that redelivers each imported letter through its connector. The body stays in the letter.
+-- Inserts an outbox message for each imported letter, which sends the letter back through its connector. The body stays
+-- in the letter. The message of a remote source waits for a worker of that source; see recovery/remote.sql.
 --
--- The message of a remote source waits for a worker of that source; see remote.sql.
+-- The letters that a run sends to one destination share a stream unless they have their own, so that two drainers
+-- cannot reorder them. Tasks that a worker has reported need no shared stream, because workers run them in parallel.
 --
--- The letters that a run sends to one destination share a stream unless they have their own, so that two drainers cannot
--- reorder them. Tasks that a worker has reported need none, because workers run them in parallel.
---
--- A task with an ETA stays in the outbox until then. It counts as created at that time, from which waits are measured.
--- It has no stream, which it would block, and is not tied to a build that may be gone by then.
+-- A task with an ETA (a scheduled time) stays in the outbox until then. Its created_at is the ETA too, because waits
+-- are measured from created_at. It gets no stream, which it would block. If the ETA is more than OUTCOME_TIMEOUT away,
+-- the message is not tied to a build either, because that build may be gone by then.
 --
 -- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
--- p_generation: the target of a build retry. If a worker of a remote source has that build, no other may claim the message.
+-- p_generation: the build, for a retry after a deploy. If a worker of the remote source runs that build, only such
+--     workers may claim the message.
 -- Returns the ids of the letters. The caller has locked them.
 CREATE FUNCTION deadletters_emit_redeliveries(p_messages jsonb, p_generation text, p_now timestamptz) RETURNS SETOF uuid
 LANGUAGE sql AS $$
@@ -341,12 +391,15 @@ LANGUAGE sql AS $$
            jsonb_strip_nulls(jsonb_build_object(
                'dead_letter_id', l.dead_letter_id, 'destination', l.destination,
                'broker', CASE WHEN remote.name IS NOT NULL THEN l.metadata #>> '{properties, deadletters, broker}' END)),
+           -- stream_id
            CASE WHEN remote.name IS NULL AND task.eta IS NULL THEN coalesce(
                 l.stream_id,
                 CASE WHEN l.origin ->> 'side' IS DISTINCT FROM 'worker' THEN md5(item.run_id || l.destination)::uuid END) END,
            l.cycle + 1,
+           -- max_attempts: a canary (a run's test letter) gets one attempt, unless its source is remote.
            CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END,
            coalesce(task.eta, p_now), coalesce(task.eta, p_now), l.dead_letter_id, s.item_id,
+           -- only_generation
            CASE WHEN p_generation IS NOT NULL AND (task.eta > p_now + {{outcome_timeout}}) IS NOT TRUE
                  AND remote.name = ANY (ARRAY(SELECT DISTINCT k.source FROM deadletters_source_workers k WHERE k.build = p_generation))
                 THEN p_generation END

@@ -1,6 +1,12 @@
--- The letters of perspectives. A name of more than 200 characters comes from another system, and has no queue.
+-- Handle the letters of perspectives (read models that are built from events). Such a letter stands for an event that
+-- the perspective has not applied.
+--
+-- Two triggers record those events in queues_dead_events (queues.models.DeadEvent). They ignore a perspective name of
+-- more than 200 characters, which comes from another system and has no queue. The other functions find a letter's event
+-- and stream, and move letters when a perspective's events are reordered.
 
--- Records that a perspective lacks the event of a letter. See queues.models.DeadEvent.
+-- Trigger: when a perspective's letter is created or fails again, records that the perspective lacks the letter's
+-- event.
 CREATE FUNCTION deadletters_record_dead_event() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO queues_dead_events (perspective_name, event_id)
@@ -14,8 +20,11 @@ CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrenc
           AND current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- A fixture has these rows.
     EXECUTE FUNCTION deadletters_record_dead_event();
 
--- A retirement forgets the dead events of its letters. One that is later reopened and given up is dead again, unless
--- the perspective has returned and taken it up.
+-- Trigger: when a perspective's letter is given up, records that the perspective lacks the letter's event.
+--
+-- The row usually exists already. However, retiring a perspective deletes these rows, and an operator can later reopen
+-- a letter and give it up again. No row is added if the perspective has returned, and has queued or passed the event
+-- since.
 CREATE FUNCTION deadletters_record_given_up_event() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO queues_dead_events (perspective_name, event_id)
@@ -36,8 +45,10 @@ CREATE FUNCTION deadletters_get_event_id(p_letter wh_dead_letters) RETURNS uuid 
                      FROM '(?i)^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$')::uuid
 $$;
 
--- Returns the stream to which a letter's message was sent, given the letter's ID and stream_id. They differ for the
--- letter of a sequential perspective, whose stream_id is ALL_STREAMS. Locks nothing.
+-- Returns the id of the stream to which a letter's message was originally sent. Takes no locks.
+--
+-- p_letter, p_stream: the letter's id and stream_id. The result is normally p_stream. However, a sequential perspective
+--     queues every event under the one id ALL_STREAMS, so the stream of its letter is read from the event store.
 CREATE FUNCTION deadletters_get_own_stream(p_letter uuid, p_stream uuid) RETURNS uuid LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF p_stream IS DISTINCT FROM queues_queue_stream(true, p_stream) THEN
@@ -47,8 +58,10 @@ BEGIN
         SELECT deadletters_get_event_id(l) FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter)), p_stream);
 END $$;
 
--- Does for up to p_limit unrecovered letters of a perspective, and their blocks, what queues_reorder_events does for
--- its queued events. Returns true if more may remain.
+-- Moves up to p_limit unrecovered letters of the perspective p_key, and their stream blocks, to the stream and position
+-- that a catch-up would give their events. queues_reorder_events does the same for the events that are still queued.
+--
+-- Returns true if more letters may remain.
 -- Locks: the letters in id order, then their streams. The caller has locked the perspective.
 CREATE FUNCTION deadletters_reorder_events(p_key text, p_limit integer) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
@@ -57,6 +70,8 @@ DECLARE
     v_old_blocks jsonb;
     v_new_blocks jsonb;
 BEGIN
+    -- 1. Find the letters that are not yet in their place. v_places maps each letter's id to its new stream and
+    --    position.
     SELECT jsonb_object_agg(m.dead_letter_id, m.place), array_agg(m.dead_letter_id) INTO v_places, v_ids FROM (
         SELECT l.dead_letter_id, e.place
           FROM wh_dead_letters l
@@ -74,12 +89,14 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- 2. Move the letters.
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_ids) ORDER BY l.dead_letter_id FOR UPDATE;
     UPDATE wh_dead_letters l
        SET stream_id = (v_places -> l.dead_letter_id::text ->> 'stream_id')::uuid,
            source_row = coalesce(l.source_row, '{}') || (v_places -> l.dead_letter_id::text)
      WHERE l.dead_letter_id = ANY (v_ids);
 
+    -- 3. Replace each of their stream blocks with a block at the new place.
     SELECT jsonb_agg(b), jsonb_agg(to_jsonb(b) || (v_places -> b.held_by::text)) INTO v_old_blocks, v_new_blocks
       FROM (SELECT queue, stream_id, dead_letter_id AS held_by FROM queues_stream_blocks
              WHERE dead_letter_id = ANY (v_ids)) b;

@@ -1,6 +1,10 @@
--- Fingerprints for letters that are written by SQL. See contents/errors/fingerprints.py for the versions. No locks.
+-- Give a fingerprint to letters that are written without one, for example by another system's SQL.
+--
+-- A *fingerprint* is the hash of an error that selects the letter's group. SQL computes versions 1 and 2, and Python
+-- the later versions; see contents/errors/fingerprints.py. Nothing here takes locks.
 
--- Version 1, compatible with Whizbang. It must not change.
+-- Returns the version 1 fingerprint of an error text. It must not change, because Whizbang (a .NET library) computes
+-- the same value.
 --
 -- Hashes the first capitalized name on the first line and the first three non-framework frames (`   at NAME`) within
 -- the first 262,144 characters. Returns 16 hexadecimal characters of the SHA-256, or NULL for NULL. Never raises.
@@ -19,10 +23,11 @@ LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE AS $$
       FROM (SELECT string_to_array(left(p_error, 262144), E'\n') AS lines) s
 $$;
 
+-- Returns the version of the fingerprints that deadletters_error_fingerprint computes.
 CREATE FUNCTION deadletters_error_fingerprint_version() RETURNS smallint
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$ SELECT 1::smallint $$;
 
--- Version 2, for letters without an error text.
+-- Returns the version 2 fingerprint, which hashes the cause and failure reason of a letter that has no error text.
 CREATE FUNCTION deadletters_cause_fingerprint(p_cause text, p_reason integer) RETURNS varchar
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT left(encode(sha256(convert_to(
@@ -54,7 +59,8 @@ CREATE TRIGGER deadletters_set_fingerprint BEFORE INSERT OR UPDATE ON wh_dead_le
     FOR EACH ROW WHEN (NEW.error_fingerprint IS NULL OR NEW.error_fingerprint_version IS NULL)
     EXECUTE FUNCTION deadletters_set_fingerprint();
 
--- Has an error parsed again if other SQL replaces its text. A new occurrence comes with its own class and code, or NULL.
+-- Trigger: clears error_class and error_code if an UPDATE replaces only the error's text, so that the text is parsed
+-- again. A new failure does not fire the trigger, because it sets its own class and code.
 CREATE FUNCTION deadletters_reset_error() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.error_class := NULL;

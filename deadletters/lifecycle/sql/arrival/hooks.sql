@@ -1,8 +1,11 @@
+-- Queue the messages that call dead-letter hooks. A *hook* is a project's function that runs when a message of a given
+-- type becomes a dead letter. The table queues_dead_letter_subscriptions lists the types that have a hook.
+
 -- Queues an inbox message of type `dead_letter:<message type>` for each letter whose type has a dead-letter hook.
 --
--- The message id is derived from the letter id and its occurrence number, so each occurrence is queued once. The payload
--- is {dead_letter_id, source, message_id, type, perspective, stream_id, cause, reason, attempts, occurrence_count,
--- generation, failure}. It does not include the failed message's body, which stays in the letter.
+-- The message id is derived from the letter id and its occurrence number, so each occurrence is queued once. The
+-- payload is {dead_letter_id, source, message_id, type, perspective, stream_id, cause, reason, attempts,
+-- occurrence_count, generation, failure}. It does not include the failed message's body, which stays in the letter.
 --
 -- Arguments: p_letters are the letter ids.
 -- Returns: the number of messages queued.
@@ -31,9 +34,11 @@ BEGIN
     RETURN v_queued;
 END $$;
 
--- Returns the `failure` of a hook payload: {text, subjects, detail}, or NULL if no error was recorded. `subjects` and
--- `detail` are optional. Other SQL clients can store failures that a handler could not decode, so the text is truncated
--- to 50,000 characters, and a structure that is too large, too deep or has huge numbers is replaced by a notice.
+-- Returns the `failure` key of a hook's payload: {text, subjects, detail}, or NULL if no error was recorded. `subjects`
+-- and `detail` are optional. Takes no locks.
+--
+-- Other SQL clients can store failures that a handler could not decode. So the text is truncated to 50,000 characters,
+-- and a notice replaces p_detail if it exceeds 500,000 bytes, is nested 40 levels deep, or has a number beyond 1e1000.
 CREATE FUNCTION deadletters_hook_failure(p_text text, p_detail jsonb) RETURNS jsonb
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN p_text IS NULL AND p_detail IS NULL THEN NULL

@@ -1,8 +1,12 @@
--- Note, for each rule about incidents, the letters that it has to look at. `alerts/incidents` reads the rows.
+-- Triggers that tell the alert rules for incidents which letters to look at. They add a row to
+-- deadletters_incident_messages for each rule that covers a new or changed letter, and alerts/incidents reads those
+-- rows later. A row's failed_at is NULL if the change is not a new failure.
 --
--- The triggers only append, and the table has no foreign keys, so a failure never waits for a check of the rules.
+-- The triggers on letters only insert rows, and the table has no foreign keys. So dead-lettering a message never waits
+-- for a check of the rules.
 
--- Returns the rules about incidents that cover a letter. A notification that has failed would cause a loop.
+-- Returns the enabled incident rules that cover a letter's source and message type. No rule covers a failed
+-- notification, because an alert about it would cause a loop.
 CREATE FUNCTION deadletters_get_incident_rules(p_source text, p_message_type text) RETURNS TABLE (rule_id bigint)
 LANGUAGE sql STABLE AS $$
     SELECT r.id FROM deadletters_alert_rules r
@@ -10,8 +14,11 @@ LANGUAGE sql STABLE AS $$
        AND starts_with(p_message_type, r.message_type) AND (p_source, p_message_type) <> ('wh_outbox', {{alert_type}})
 $$;
 
--- A recovery that returns without its token gets a new letter, which inherits the count of sends. A message that an
--- operator has removed is held from the start. It is no failure, and matters only if it blocks its stream.
+-- Trigger: adds rows for new letters that are open or held. Two kinds of letter do not count as new failures:
+--   - A letter that starts with recovery_attempts above 0. It is a failed recovery that could not be matched with its
+--     original letter.
+--   - A message that an operator has removed from its queue. It matters only if it blocks a stream, so it gets no row
+--     unless it has one.
 CREATE FUNCTION deadletters_note_new_letters() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_incident_messages (rule_id, dead_letter_id, failed_at)
@@ -28,7 +35,8 @@ CREATE TRIGGER deadletters_note_new_letters AFTER INSERT ON wh_dead_letters
     WHEN (current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- A fixture has these rows.
     EXECUTE FUNCTION deadletters_note_new_letters();
 
--- Notes a letter that has failed again, or that the system has held. The failure is new unless it is a recovery's.
+-- Trigger: adds rows for a letter that has failed again, or that the system has held. A failure counts as new only if
+-- no recovery can have caused it: the letter has never been sent, or had already been recovered.
 CREATE FUNCTION deadletters_note_changed_letter() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_incident_messages (rule_id, dead_letter_id, failed_at)
@@ -47,7 +55,8 @@ CREATE TRIGGER deadletters_note_changed_letter AFTER UPDATE OF occurrence_count,
                                              {{RecoveryStatus.PERMANENTLY_FAILED}}))
     EXECUTE FUNCTION deadletters_note_changed_letter();
 
--- With a cascade in Django, the admin would load all of these rows to confirm the deletion of a rule.
+-- Trigger: deletes the rows of a deleted alert rule. With Django's on_delete=CASCADE instead, the admin would load all
+-- of these rows for its confirmation page.
 CREATE FUNCTION deadletters_forget_incident_messages() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM deadletters_incident_messages WHERE rule_id = OLD.id;

@@ -4,8 +4,8 @@
 -- failure on the existing letter of a message, instead of creating a second letter.
 --
 -- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
--- A connection may cache a plan while the tables are empty, and a plain join would then read a whole table for each move.
--- So every row is looked up by its key: either with "= ANY (array)" or with "LATERAL (... LIMIT 1)".
+-- A connection may cache a plan while the tables are empty, and a plain join would then read a whole table for each
+-- move. So every row is looked up by its key: either with "= ANY (array)" or with "LATERAL (... LIMIT 1)".
 
 -- Locks the letters that the messages may reopen, and any letter that already has one of p_proposed_ids, the ids that
 -- the caller proposes for new letters.
@@ -28,8 +28,8 @@ END $$;
 
 -- Locks the streams that the moves will block, and returns the ids of the messages that block them.
 --
--- A move's blocks_stream decides. If it is NULL, the message blocks its stream if that is the table's default, or if the
--- stream is already blocked.
+-- A move's blocks_stream decides. If it is NULL, the message blocks its stream if that is the table's default, or if
+-- the stream is already blocked.
 -- Locks: those streams in key order.
 CREATE FUNCTION deadletters_lock_streams_{{work}}(p_moves jsonb) RETURNS uuid[]
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -70,8 +70,9 @@ BEGIN
                SELECT * FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id LIMIT 1) s ON true
          WHERE w.{{id}} = ANY (p_message_ids)
            -- With a token, the message or its stream must be leased with that token. Without one, the message must not
-           -- be leased elsewhere, unless p_force. The parentheses say "leased elsewhere": another instance has an unexpired
-           -- lease on the message or its stream. IS NOT TRUE also accepts NULL, which results if there is no lease.
+           -- be leased elsewhere, unless p_force. The parentheses say "leased elsewhere": another instance has an
+           -- unexpired lease on the message or its stream. IS NOT TRUE also accepts NULL, which results if there is no
+           -- lease.
            AND CASE WHEN p_lease_token IS NOT NULL THEN p_lease_token IN (w.lease_token, s.lease_token)
                     ELSE p_force OR (w.lease_expiry > p_now AND w.instance_id IS DISTINCT FROM p_instance_id
                                      OR s.lease_expiry > p_now AND s.instance_id IS DISTINCT FROM p_instance_id)
@@ -80,7 +81,8 @@ BEGIN
            FOR UPDATE OF w);
 END $$;
 
--- Returns one move for each of the locked messages, with its defaults filled in and its letter chosen.
+-- Returns one move for each of the locked messages p_message_ids, with its defaults filled in and its letter chosen.
+-- Takes no locks.
 --
 -- A message reopens the letter that it was recovered from, or else the letter with its message id. A new letter gets
 -- the id of the purged letter that the message was recovered from, or else the proposed id, unless that is in use.
@@ -104,6 +106,7 @@ BEGIN
                     WHEN m.failure_detail IS NULL AND m.include_stored_error THEN w.failure_detail
                     ELSE queues_merge_details(w.failure_detail, m.failure_detail, true) END AS failure_detail,
                w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
+               -- The letter's id is that of the existing letter, of a purged letter, the proposed id, or a random one.
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,
                         gen_random_uuid()) AS dead_letter_id
@@ -125,6 +128,10 @@ BEGIN
 END $$;
 
 -- Inserts the new letters of completed moves.
+--
+-- p_moves: the result of deadletters_complete_moves_{{work}}.
+-- p_instance_id, p_generation: the worker and the build that dead-letter the messages.
+-- The caller has locked the messages.
 CREATE FUNCTION deadletters_create_letters_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
@@ -215,8 +222,8 @@ BEGIN
         AND l.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}};
 END $$;
 
--- Handles the outbox rows that were sending imported letters back to their source. Such a row only refers to its letter,
--- so its failure does not reopen the letter. It ends the recovery as refused instead; see deadletters_refuse.
+-- Handles the outbox rows that were sending imported letters back to their source. Such a row only refers to its
+-- letter, so its failure does not reopen the letter. It ends the recovery as refused instead; see deadletters_refuse.
 --
 -- Returns {message id: letter id} for these rows. The caller has locked the messages and their letters.
 CREATE FUNCTION deadletters_refuse_{{work}}(p_moves jsonb, p_message_ids uuid[], p_now timestamptz) RETURNS jsonb
@@ -272,6 +279,7 @@ DECLARE
 BEGIN
     SELECT array_agg(m.source_id), array_agg(m.dead_letter_id) INTO v_message_ids, v_proposed_ids
       FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, dead_letter_id uuid);
+    -- 1. Take the locks, and keep only the messages that the caller may move.
     v_letters := deadletters_lock_letters_{{work}}(v_message_ids, v_proposed_ids);
     v_blocking := deadletters_lock_streams_{{work}}(p_moves);
     v_message_ids := deadletters_lock_messages_{{work}}(v_message_ids, p_instance_id, p_lease_token, p_force, p_now);
@@ -279,9 +287,11 @@ BEGIN
         RETURN;
     END IF;
 
+    -- 2. Record the failure of an outbox row that was sending an imported letter as a refusal.
     IF '{{work}}' = 'wh_outbox' AND cardinality(v_letters) > 0 THEN
         v_refused := deadletters_refuse_{{work}}(p_moves, v_message_ids, p_now);
     END IF;
+    -- 3. Create or reopen a letter for each other message, and block its stream if necessary.
     v_moves := coalesce(deadletters_complete_moves_{{work}}(
         p_moves, ARRAY(SELECT id FROM unnest(v_message_ids) AS id WHERE NOT v_refused ? id::text), v_letters), '[]');
     PERFORM deadletters_create_letters_{{work}}(v_moves, p_instance_id, p_generation, p_now);
@@ -293,6 +303,7 @@ BEGIN
         PERFORM deadletters_block_streams_{{work}}(v_moves, v_blocking, p_lease_token);
     END IF;
 
+    -- 4. Delete the messages from the queue.
     DELETE FROM {{work}} w WHERE w.{{id}} = ANY (v_message_ids);
     -- The delete trigger has counted the messages as removed. Count them as dead-lettered instead.
     INSERT INTO queues_counter_deltas (source, dead_lettered, removed)

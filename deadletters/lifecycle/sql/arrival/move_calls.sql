@@ -1,7 +1,14 @@
--- The public functions that dead-letter messages, and the steps that move.sql, broker.sql and connectors.sql share.
+-- The public functions that dead-letter messages, and the steps that follow the creation of any letter.
 --
--- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
--- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
+--   - deadletters_move_batch and move_to_dead_letters, at the end, call the function in move.sql for a message's table.
+--   - deadletters_record_failures finishes new and reopened letters, wherever they come from. The functions above it
+--     are mostly its steps.
+--
+-- An *occurrence* is one failure of a letter. Occurrences are numbered from 1, and each also records the recovery that
+-- followed it. To *reopen* a letter is to record another failure on it. An *item* is a letter's row in a recovery run.
+--
+-- docs/sql.md explains the other terms, the placeholders, the lock order and the planner workarounds. A function takes
+-- no locks unless its comment lists them.
 
 -- Appends a message's stored error to p_error, unless the stored error is empty or the same.
 CREATE FUNCTION deadletters_join_errors(p_error text, p_stored_error text) RETURNS text
@@ -11,8 +18,10 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                 ELSE p_error || E'\nlast error: ' || p_stored_error END
 $$;
 
--- Returns true if a failure has the same cause and fingerprint as the previous occurrence. Fingerprints of different
--- versions are recomputed first. A message that never reached its handler always counts as failing differently.
+-- Returns true if a new failure has the same cause and fingerprint as the occurrence p_previous.
+--
+-- If the fingerprints have different versions, both errors are hashed again with version 1. A message that never
+-- reached its handler always counts as failing differently.
 CREATE FUNCTION deadletters_failed_again(
     p_previous deadletters_occurrences, p_cause text, p_error text, p_fingerprint varchar, p_version smallint
 ) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
@@ -23,10 +32,11 @@ CREATE FUNCTION deadletters_failed_again(
                      IS NOT DISTINCT FROM deadletters_error_fingerprint(p_previous.error_text) END
 $$;
 
--- Returns the letters of the given messages of one source.
+-- Returns the ids of the letters of p_source whose messages have the ids p_source_ids.
 --
 -- Each lookup is an ordered range scan with sorting disabled, which only the unique index on the source id can provide.
--- With an equality, outdated statistics or a bloated index could make the planner scan another index and filter its rows.
+-- With an equality, outdated statistics or a bloated index could make the planner scan another index and filter its
+-- rows.
 CREATE FUNCTION deadletters_find_letters(p_source text, p_source_ids uuid[]) RETURNS TABLE (dead_letter_id uuid)
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
@@ -38,11 +48,13 @@ BEGIN
             ORDER BY l.source_id, l.source_table LIMIT 1) l;
 END $$;
 
--- Returns the letters of p_failures that deadletters_apply_policies may have to change.
+-- Returns the ids of the letters in p_failures that deadletters_apply_policies may have to change. This saves deciding
+-- every letter of a large batch.
 --
 -- A new letter is inserted as open, with next_recovery_at at the end of its first delay, so it usually needs no change.
--- New letters with the same fingerprint, wait key (see WAIT_KEY_SQL) and ETA get the same decision, so only the first of
--- them is checked. A reopened letter, or a new letter that is like no other, is returned without a check.
+-- New letters get the same decision if they have the same fingerprint, wait key (WAIT_KEY_SQL in models/letters.py) and
+-- ETA. So the query groups them, decides the first letter of each set, and returns the set only if that letter would
+-- change. A set of one letter is returned without a check, and every reopened letter is such a set.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -61,9 +73,7 @@ BEGIN
                             FROM deadletters_decide(similar_letters.ids[1:1], p_now, p_is_saving => true) d) END);
 END $$;
 
--- Saves the latest failure of each letter as an occurrence.
---
--- p_failures: see deadletters_record_failures.
+-- Copies the latest failure of each letter into a new occurrence. p_failures: see deadletters_record_failures.
 CREATE FUNCTION deadletters_write_occurrences(p_failures jsonb) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -80,18 +90,23 @@ BEGIN
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = f.dead_letter_id LIMIT 1) l;
 END $$;
 
--- Records "failed again" or "failed differently" on the previous occurrence and the run item of reopened letters.
--- This replaces an earlier timeout or unconfirmed redelivery. If the previous occurrence has been purged, the
--- failure is compared with the fingerprint in the item.
+-- Records that the recoveries of letters have failed, as 'failed_again' (with the same error) or 'failed_differently'.
+--
+-- The outcome is stored in two places: on the run's item, and on the occurrence that was recovered. Each has its own
+-- query, which compares the new occurrence ("latest") with an earlier one ("previous"). The queries can choose
+-- different earlier occurrences. For example, suppose that occurrence 1 of an imported letter is recovered, another
+-- copy of the message fails as occurrence 2, and the recovery then fails as occurrence 3. The item's outcome compares 3
+-- with 2. The other query compares 3 with 1, and stores the outcome on occurrence 1.
 --
 -- p_reopened: array of {dead_letter_id, item_id, import_key, recovered_number}; see deadletters_record_failures.
--- In the queries, "previous" is the occurrence before the recovery, and "latest" is the new occurrence.
 -- Locks: occurrences, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_failed_recoveries(p_reopened jsonb, p_now timestamptz)
 RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_item_outcomes jsonb;
 BEGIN
+    -- 1. Compute the outcome of each item. Here, "previous" is always the occurrence just before the latest. If it has
+    --    been purged, the new failure is compared with the fingerprint that the item has stored.
     SELECT jsonb_agg(jsonb_build_object('item_id', m.item_id, 'state', CASE
                WHEN CASE WHEN previous.id IS NULL
                          THEN latest.cause NOT IN ('no_handler', 'unreadable')
@@ -112,6 +127,9 @@ BEGIN
            SELECT * FROM deadletters_occurrences e
             WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count - 1 LIMIT 1) previous ON true;
 
+    -- 2. Store the outcome on the occurrence that was recovered, whether or not a run sent it. For a message of the
+    --    built-in queues, "previous" is the occurrence just before the latest. For an imported failure, which has an
+    --    import_key, it is the occurrence recovered_number.
     UPDATE deadletters_occurrences e
        SET outcome = v.outcome, recovery_ended_at = p_now
       FROM (SELECT previous.id,
@@ -129,9 +147,11 @@ BEGIN
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) latest
+             -- The occurrence has had a recovery, whose outcome is missing or is one that a failure overrides.
              WHERE previous.recovery_sent_at IS NOT NULL
                AND coalesce(previous.outcome, 'timed_out') IN ('timed_out', 'redelivered', 'refused', 'withdrawn')) v
      WHERE e.id = v.id;
+    -- 3. Store the outcomes of step 1 on the items.
     IF v_item_outcomes IS NOT NULL THEN
         PERFORM deadletters_end_recovery_items(v_item_outcomes, p_now);
     END IF;
@@ -169,7 +189,8 @@ BEGIN
     END IF;
 END $$;
 
--- Dead-letters messages of one source; see deadletters_move_wh_inbox. Raises for an unknown source table.
+-- Dead-letters messages of the table p_source_table, by calling that table's function in move.sql. That function
+-- describes the other arguments, the result and the locks. Raises invalid_parameter_value for an unknown table.
 CREATE FUNCTION deadletters_move_batch(
     p_source_table text, p_moves jsonb, p_instance_id uuid, p_generation text, p_lease_token uuid DEFAULT NULL,
     p_force boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
@@ -197,6 +218,7 @@ END $$;
 -- The message's stored error is appended to p_error_text, and its stored detail is used if p_failure_detail is NULL.
 -- Returns the id of the letter, which is an existing one if the message has been dead-lettered before. Returns NULL
 -- if the message is gone or another instance has leased it.
+-- Locks: as deadletters_move_batch.
 CREATE FUNCTION move_to_dead_letters(
     p_dead_letter_id uuid, p_source_table text, p_source_id uuid, p_failure_reason integer, p_error_text text,
     p_instance_id uuid, p_generation text, p_failure_detail jsonb DEFAULT NULL,

@@ -1,12 +1,19 @@
--- Store the subjects of letters.
+-- Store the subjects of letters, such as the order or customer that a letter affects.
 --
--- The subjects_version of a letter's search entry says which subject rules have seen the letter. It is one of:
---     ''                  no rule has. This is also the version of an empty list of rules, which needs no scan.
---     a version           see deadletters_rules_version.
---     a version and '!'   those rules failed on the letter. The scan does not try them again.
---     '0'                 the letter has changed since, or was left for the scan.
+-- A subject either is named in the failure's failure_detail, or is found in the letter by a *subject rule*. In
+-- deadletters_subjects, the first kind has a position below RULE_POSITION (models/subjects.py), and the second kind has
+-- a higher one.
+--
+-- A background scan applies the rules to the letters that they have not seen. It finds those letters by the column
+-- subjects_version of deadletters_search_entries, which is one of:
+--     ''                  No rule has seen the letter. An empty list of rules has this version too.
+--     a version           These rules have seen the letter. See deadletters_rules_version.
+--     a version and '!'   These rules failed on the letter. The scan does not try them again.
+--     '0'                 The letter has changed since the rules saw it, or was left for the scan.
 
--- Returns a hash of all subject rules. The arguments are the columns of deadletters_subject_settings. Takes no locks.
+-- Returns the version of the current subject rules: a hash of all of them, or '' if there are none. Takes no locks.
+--
+-- p_digest, p_subject_types: the columns of deadletters_subject_settings.
 CREATE FUNCTION deadletters_rules_version(p_digest text, p_subject_types text[]) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -15,10 +22,14 @@ BEGIN
               FROM deadletters_subject_rules r);
 END $$;
 
--- Returns the first fields of subjects.finding.Finding for each letter that exists. They are followed by the contents
--- that payloads.letters.with_contents selects, cut off at p_length, unless the letter is stored larger than that.
--- A drainer calls this for each failure, where building and planning that query would cost more than the move.
--- Takes no locks.
+-- Returns the data that subject rules need, with one row for each of p_letters that exists. Takes no locks.
+--
+-- The columns up to reset_at are the first fields of subjects.finding.Finding. The last four are the letter's contents,
+-- as payloads.letters.with_contents selects them, truncated to p_length. They are NULL if the stored envelope and
+-- metadata together take p_length bytes or more.
+--
+-- This is a function because it runs for each failure, and building and planning the ORM query would cost more than
+-- dead-lettering the message.
 CREATE FUNCTION deadletters_read_for_rules(p_letters uuid[], p_length integer) RETURNS TABLE (
     letter_id uuid, source text, message_type text, failed_at timestamptz, precedes_erasure boolean,
     occurrence_count integer, edited_version integer, reset_at timestamptz,
@@ -36,6 +47,7 @@ BEGIN
            SELECT coalesce(substr(l.envelope_raw, 1, p_length), convert_to(
                       deadletters_json_start(coalesce(l.envelope -> 'event_data', l.envelope), p_length), 'UTF8')),
                   deadletters_json_start(l.metadata, p_length),
+                  -- The names of the task's parameters, for masking. common/calls.py explains the separators.
                   concat(left(l.metadata ->> 'parameters', p_length), ';;!' || left(l.metadata ->> 'hidden_arguments', {{max_hidden_length}}),
                          CASE WHEN l.recoveries_total > 0 OR l.occurrence_count > 1 OR l.source_reason = 'unregistered_task'
                               THEN deadletters_get_later_parameters(l.dead_letter_id) END),
@@ -43,8 +55,8 @@ BEGIN
             WHERE pg_column_size(l.envelope) + pg_column_size(l.metadata) < p_length OFFSET 0) contents ON true;
 END $$;
 
--- Adds the first 1,000 subjects of each failure after those of the letter's earlier failures, without duplicates.
--- A subject that a rule has found becomes the failure's, so that it outlasts the rule.
+-- Stores the subjects that failures name, up to 1,000 for each failure. They follow the subjects of the letter's
+-- earlier failures, without duplicates.
 --
 -- p_failures: array of {dead_letter_id, is_new, failure_detail}, one per letter. Locks: the subjects.
 CREATE FUNCTION deadletters_write_subjects(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
@@ -53,6 +65,8 @@ DECLARE
         SELECT f.dead_letter_id FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean)
          WHERE f.is_new IS NOT TRUE);
 BEGIN
+    -- If a rule has already found one of these subjects, delete that row. The INSERT below stores the subject as the
+    -- failure's own, so that it stays even if the rule is removed.
     IF cardinality(v_existing) > 0 THEN
         DELETE FROM deadletters_subjects s
          WHERE s.dead_letter_id = ANY (v_existing) AND s.position >= {{rule_position}} AND ((s.dead_letter_id, s.type, s.id) IN (
@@ -87,7 +101,8 @@ CREATE FUNCTION deadletters_is_subject_held(p_type text, p_id text) RETURNS bool
                     WHERE h.lifted_at IS NULL AND h.subject_type = p_type AND h.subject_id = p_id)
 $$;
 
--- Stores what the rules have found. A subject under a legal hold is always added, and never removed.
+-- Replaces the subjects that rules have found in letters. A subject under a legal hold is always added, and never
+-- removed.
 --
 -- p_letters: {letter id: {reset_at, version, kept_types, subjects}}, where
 --     reset_at is that of the search entry before the letter was read. A letter that has changed since is skipped.
@@ -100,6 +115,7 @@ CREATE FUNCTION deadletters_write_rule_subjects(p_letters jsonb) RETURNS integer
 DECLARE
     v_ids uuid[] := ARRAY(SELECT jsonb_object_keys(p_letters)::uuid);
 BEGIN
+    -- 1. Keep the letters that can be locked and have not changed, and record which rules have seen them.
     v_ids := ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_ids) FOR NO KEY UPDATE SKIP LOCKED);
     v_ids := ARRAY(
@@ -109,12 +125,14 @@ BEGIN
     UPDATE deadletters_search_entries e SET subjects_version = p_letters -> e.dead_letter_id::text ->> 'version'
      WHERE e.dead_letter_id = ANY (v_ids);
 
+    -- 2. Delete the subjects that the rules found earlier, and no longer find.
     DELETE FROM deadletters_subjects s
      WHERE s.dead_letter_id = ANY (v_ids) AND s.position >= {{rule_position}}
        AND NOT p_letters -> s.dead_letter_id::text -> 'kept_types' ? s.type
        AND NOT p_letters -> s.dead_letter_id::text -> 'subjects' @> jsonb_build_array(jsonb_build_object('type', s.type, 'id', s.id))
        AND NOT deadletters_is_subject_held(s.type, s.id);
 
+    -- 3. Add the new subjects after the letter's existing ones.
     INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
     SELECT l.id, stored.position + row_number() OVER (PARTITION BY l.id ORDER BY n.ordinality), n.type, n.id,
            deadletters_subject_key(n.type, n.id)

@@ -1,9 +1,13 @@
--- Count the outcomes of each task. See connectors/celery/task_counts.py.
+-- Count how often each task succeeds, fails or logs an error, by source and hour. Workers report these counts in their
+-- heartbeats. See connectors/celery/task_counts.py.
 
--- Adds a heartbeat's counts to the hour in which they began, p_age ago. A function keeps the plan, which takes longer to
--- make than to run.
+-- Adds the counts of one heartbeat to the hour in which the worker began to count them. This is a function so that
+-- PostgreSQL caches the plan, because planning the statement takes longer than running it.
 --
--- p_limit, p_reserved: MAX_TASKS and RESERVED_TASKS. The stored rows are counted only if a task is new in its hour.
+-- p_rows: array of {task, succeeded, failed, logged_error, failed_attempts}.
+-- p_age: how long ago the worker began to count.
+-- p_limit: the maximum number of tasks for one source and hour. Further tasks are dropped.
+-- p_reserved: how many of those places are kept for tasks that have logged an error.
 -- Locks: the rows of the reported tasks, in the order of their names.
 CREATE FUNCTION deadletters_add_task_counts(p_source text, p_rows jsonb, p_age interval, p_limit integer, p_reserved integer)
 RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
@@ -12,12 +16,14 @@ BEGIN
         SELECT started_at, date_trunc('hour', started_at, 'UTC') AS hour
           FROM (SELECT statement_timestamp() - p_age) AS b(started_at)
     ), stored AS NOT MATERIALIZED (
+        -- The tasks that already have a row in this hour.
         SELECT task FROM deadletters_task_counts WHERE source = p_source AND hour = (SELECT hour FROM batch)
     ), reported AS (
         SELECT *, (SELECT true FROM stored WHERE stored.task = r.task) AS is_stored
           FROM jsonb_to_recordset(p_rows)
                AS r(task text, succeeded bigint, failed bigint, logged_error bigint, failed_attempts bigint)
     ), numbered AS (
+        -- Rank the new tasks, so that those with the most errors get the remaining places.
         SELECT *, row_number() OVER (PARTITION BY is_stored ORDER BY logged_error DESC, failed DESC) AS number
           FROM reported
     )
@@ -28,6 +34,7 @@ BEGIN
            0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END,
            failed_attempts, CASE WHEN succeeded + logged_error > 0 THEN statement_timestamp() END
       FROM numbered, batch
+     -- Always update a stored task. Add a new task only if there is room.
      WHERE is_stored
         OR (SELECT count(*) FROM stored) + number <= p_limit - CASE WHEN logged_error > 0 THEN 0 ELSE p_reserved END
      ORDER BY task
@@ -35,6 +42,7 @@ BEGIN
        SET started_at = least(coalesce(c.started_at, c.hour), excluded.started_at),
            succeeded = c.succeeded + excluded.succeeded, failed = c.failed + excluded.failed,
            logged_error = c.logged_error + excluded.logged_error,
+           -- Successes count only if the worker began to count them after the last failure was reported.
            succeeded_since_failure = CASE
                WHEN excluded.failed > 0 THEN 0
                WHEN excluded.started_at >= c.failure_reported_at THEN c.succeeded_since_failure + excluded.succeeded

@@ -1,10 +1,20 @@
--- Register builds, and select the letters to retry after a deploy.
-
--- Returns true if a run has had the chance to send a letter since the build p_build was last deployed. So the letters
--- behind failed canaries wait for the next deploy, and a letter that cannot be sent does not start one run after another.
+-- Select the letters to retry after a deploy, and register this project's builds.
 --
--- A run that was not stopped has had no chance if the letter was behind another of its stream, or has changed.
--- Takes no locks.
+-- A *build* is a deployed version of a service, and has a row in deadletters_generations (see rules/builds.sql). A
+-- *build retry* is a run that retries the letters of one group on a new build, which may have fixed their error. It
+-- first sends a few test letters, called *canaries*.
+--
+-- Start reading at deadletters_build_retry_candidates. Only deadletters_register_generations takes locks.
+
+-- Returns true if a build retry has already had its chance to send a letter since the build was last deployed. Such a
+-- letter is not selected again. So the letters behind failed canaries wait for the next deploy, and a letter that
+-- cannot be sent does not start one run after another.
+--
+-- It does not count as a chance if the run skipped the letter because its stream was blocked, or if the letter has
+-- changed since it was skipped. A run that was stopped, or that cancelled the recovery, always counts.
+--
+-- p_letter, p_row_version: the letter's id and current row_version.
+-- p_build: the id of the build's row.
 CREATE FUNCTION deadletters_was_offered(p_letter uuid, p_row_version integer, p_build bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -15,14 +25,16 @@ BEGIN
          WHERE r.kind = 'build_retry'
            AND (r.stop_reason <> '' OR i.state <> 'skipped' OR i.reason = 'withdrawn'
                 OR i.reason <> 'stream_blocked' AND i.row_version = p_row_version)
+           -- The service has run no other build since the run was created.
            AND NOT EXISTS (SELECT FROM deadletters_generations o
                             WHERE o.source = b.source AND o.service = b.service AND o.id <> b.id
                               AND o.last_seen_at > r.created_at));
 END $$;
 
--- Returns true if running a letter on p_build is a change of build. Takes no locks.
+-- Returns true if retrying a letter on p_build would run different code from that of its latest failure.
 --
--- p_failed_on, p_failed_at: the build and time of the letter's latest failure. The caller has checked that the names differ.
+-- p_failed_on, p_failed_at: the build name and time of that failure. The caller has checked that p_failed_on is not the
+--     name of p_build.
 CREATE FUNCTION deadletters_has_build_changed(
     p_build deadletters_generations, p_failed_on text, p_failed_at timestamptz, p_now timestamptz
 ) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
@@ -39,30 +51,30 @@ BEGIN
     IF v_services = '{}' OR p_build.service = ANY (v_services) THEN  -- A rollback, or a late failure of an old worker.
         RETURN true;
     END IF;
-    -- Two services can handle one type. The letter failed in the other one, so this service must have been rolled back since.
+    -- The letter failed in another service that handles the same message type. That counts as a change only if
+    -- p_build's own service has run another build since the failure, and has then been rolled back.
     RETURN EXISTS (SELECT FROM deadletters_generations g
                     WHERE g.source = p_build.source AND g.service = p_build.service AND g.id <> p_build.id
                       AND g.last_seen_at > p_failed_at);
 END $$;
 
--- Returns the letters that are eligible for a retry on a build. A build retry does not count against the policy.
---
---   * The letter is open or held by its policy. No operator has held it or its group.
---   * It has no warnings, and each of its linked tasks has an automatic policy.
---   * The letter has not been retried on this build, and the build has changed since its latest failure.
---   * Any earlier failure on this build was an outage, which says nothing about the build's code.
---   * The letter is not older than p_max_age_days; see deadletters_is_too_old.
---   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
+-- Returns the letters that are eligible for a retry on the build named p_build. All of these must be true:
+--   - The letter is open, or is held because its policy is exhausted. No operator has held it or its group.
+--   - No warning blocks it, and any follow-up tasks, such as the rest of a chain, have automatic policies.
+--   - It has not been retried on this build, and the build has changed since its latest failure.
+--   - Any earlier failure on this build was an outage, which says nothing about the build's code.
+--   - It is not older than p_max_age_days; see deadletters_is_too_old.
+--   - The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
 --     build dead-lettered it, or to any service if that build is unknown.
---   * For an imported letter, the build is one of its source's own workers. For any other, it is one of this project,
---     and p_source is ''.
---   * Its policy retries after a deploy.
+--   - Its policy retries after a deploy. Such a retry does not count against the policy's limit.
 --
--- p_policies: for a simulation; see policies.sql.
--- can_start: no other letter of its stream has to go first.
+-- p_source: '' for a build of this project, which retries the letters of the built-in queues. Otherwise the source
+--     whose workers run the build, and whose imported letters are retried.
+-- p_policies: policies to simulate instead of the stored ones, or NULL. See rules/policies.sql.
+-- The result can_start is true if no other letter of the same stream has to be sent first.
 --
--- "recovery_status + 0" stops the planner from scanning all open letters instead of a group's. PostgreSQL inlines this
--- function, and the caller must select a group or a letter, or set a timeout. Takes no locks.
+-- PostgreSQL inlines this function. The caller must select one group or letter, or else set a timeout.
+-- "recovery_status + 0" stops the planner from scanning all open letters instead of a group's.
 CREATE FUNCTION deadletters_build_retry_candidates(
     p_build text, p_source text, p_max_age_days integer, p_now timestamptz, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (dead_letter_id uuid, group_id uuid, can_start boolean) LANGUAGE sql STABLE AS $$
@@ -80,6 +92,7 @@ CREATE FUNCTION deadletters_build_retry_candidates(
        AND (SELECT true FROM deadletters_generations b
              WHERE b.build = p_build AND b.source = p_source
                AND CASE
+                   -- Does the build handle this letter?
                    WHEN l.origin IS NOT NULL THEN l.destination IS NOT NULL AND deadletters_workers_since(p_source) IS NOT NULL
                    WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                    WHEN l.source_table = 'wh_outbox' THEN
@@ -88,6 +101,7 @@ CREATE FUNCTION deadletters_build_retry_candidates(
                                    WHERE o.build = l.generation AND o.service = b.service AND o.source = '')
                    ELSE b.types @> ARRAY[l.message_type] END
                AND CASE
+                   -- Does the policy retry the letter, and may it be sent? The CASE fixes the order of these checks.
                    WHEN (SELECT p.retries_after_deploy FROM deadletters_evaluate_policy(letter.facts, p_policies) p)
                         AND NOT deadletters_was_offered(l.dead_letter_id, l.row_version, b.id)
                    THEN deadletters_has_build_changed(b, l.generation, l.dead_lettered_at, p_now)
@@ -107,8 +121,11 @@ CREATE FUNCTION deadletters_build_retry_letters(
      WHERE c.group_id = p_group
 $$;
 
--- Returns the next p_limit groups after p_after in id order. is_due: a policy retries one of the group's letters on this
--- build of p_source, and no such run is under way. JIT is off because compiling takes longer than the query.
+-- Returns the next p_limit groups after the id p_after, in id order. The result is_due is true if the group needs a
+-- build retry: one of its letters is eligible and can start, and no such run is under way.
+--
+-- See deadletters_build_retry_candidates for the other arguments. JIT is off because compiling takes longer than the
+-- query.
 CREATE FUNCTION deadletters_build_retry_groups(
     p_build text, p_source text, p_max_age_days integer, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
@@ -117,7 +134,8 @@ CREATE FUNCTION deadletters_build_retry_groups(
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'build_retry'
                           AND r.generation_source = p_source
-                          -- A run that was stopped before its snapshot has no items for deadletters_was_offered.
+                          -- A run that was stopped before it selected its letters counts too. It has no items, so
+                          -- deadletters_was_offered cannot find it.
                           AND (r.finished_at IS NULL OR r.state = 'stopped' AND r.snapshot_at IS NULL))
            AND EXISTS (SELECT FROM deadletters_build_retry_candidates(p_build, p_source, p_max_age_days, p_now) c
                         WHERE c.group_id = g.group_id AND c.can_start OFFSET 0)
@@ -125,7 +143,8 @@ CREATE FUNCTION deadletters_build_retry_groups(
      ORDER BY g.group_id
 $$;
 
--- Creates or refreshes the project's builds.
+-- Creates a row for each of this project's builds. An existing row gets a new last_seen_at, and any new types and
+-- perspectives.
 --
 -- p_builds: array of {service, build, types, perspectives}.
 -- Returns their ids. Locks: the builds, ordered by service and name.

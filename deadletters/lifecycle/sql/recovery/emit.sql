@@ -25,6 +25,7 @@ RETURNS SETOF uuid LANGUAGE sql AS $$
            AS s(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid, source text)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
       LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = s.item_id LIMIT 1) item ON true
+     -- Rebuild the message's row from the defaults, overridden by the columns that the letter saved in source_row.
      CROSS JOIN LATERAL jsonb_populate_record(
            NULL::{{work}},
            jsonb_build_object({{defaults}}, 'stream_id', l.stream_id) || coalesce(l.source_row, '{}')
@@ -35,13 +36,15 @@ RETURNS SETOF uuid LANGUAGE sql AS $$
     RETURNING w.dead_letter_id
 $$;
 
--- Returns a letter's message in {{work}}; see deadletters_queued_message. Takes no locks.
+-- Returns the queued message of a letter's recovery in {{work}}, or no row. deadletters_queued_message (withdraw.sql)
+-- describes the columns. Takes no locks.
 --
 -- A letter can have several rows: if another copy of an imported message fails, the row of the earlier recovery stays
--- for a while. The row with the highest cycle is returned.
+-- for a while. The row with the highest cycle, which is the newest, is returned.
 CREATE FUNCTION deadletters_queued_message_{{work}}(p_letter uuid)
 RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
     SELECT w.cycle, w.attempts - w.releases, w.scheduled_for, w.error,
+           -- is_idle: neither the message nor its stream is leased, and no crash or expired lease has interrupted it.
            w.lease_token IS NULL AND NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}}
            AND NOT (starts_with({{lane}}, '{{remote_prefix}}') AND w.attempts > 0)  -- A worker had claimed it.
            AND (SELECT s.lease_token FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NULL
@@ -58,8 +61,8 @@ LANGUAGE plpgsql AS $$
 DECLARE
     v_deleted uuid[];
 BEGIN
-    -- A drainer may claim a stream without locking its messages, so only the stream's lock keeps the drainer away.
-    -- A stream whose arrival has not been admitted has no row to lock yet, so create that row.
+    -- A drainer may claim a stream without locking its messages, so only the stream's lock keeps the drainer away. A
+    -- stream that no drainer has seen yet has no row to lock, so create that row.
     INSERT INTO wh_streams (queue, stream_id, due_at, version)
     SELECT DISTINCT {{queue}}, w.stream_id, p_now, 1 FROM {{work}} w
      WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND w.stream_id IS NOT NULL
@@ -87,7 +90,7 @@ BEGIN
     )
     SELECT array_agg(dead_letter_id) INTO v_deleted FROM deleted;
     IF v_deleted IS NOT NULL THEN
-        -- Cancels the counts made by the insert and delete triggers.
+        -- The queue's triggers have counted these messages as returned and then as removed. Undo both counts.
         INSERT INTO queues_counter_deltas (source, returned, removed)
         VALUES ('{{work}}', -cardinality(v_deleted), -cardinality(v_deleted));
     END IF;

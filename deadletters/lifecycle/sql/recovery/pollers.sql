@@ -1,16 +1,23 @@
--- Choose the few workers of a remote source that poll for recoveries. See connectors/remote/pace.py.
+-- Choose which workers of a remote source (another service that connects over HTTP) poll for recoveries. Only a few of
+-- them poll, and those are the *pollers*. See connectors/remote/pace.py. Start reading at deadletters_renew_poller.
 --
--- A pool is a set of workers that can stand in for each other. Its oldest and its newest workers poll, because scaling
--- down tends to leave the former, and a deployment leaves the latter. Only those have rows in deadletters_pollers. Each
--- worker decides from the rows of the others and writes only its own, so requests never wait for each other. If too many
--- join at once, those in the middle leave with their next claim.
+-- A *pool* is a set of workers that can stand in for each other, such as those with the same queue, brokers and build.
+-- The oldest and the newest workers of a pool poll, because scaling down tends to keep the oldest, and a deploy keeps
+-- the newest. Only these workers have rows in deadletters_pollers.
+--
+-- Each worker decides from the rows of the others and writes only its own, so requests never wait for each other. If
+-- too many workers join a pool at once, those in the middle leave with their next *claim* (a request for recoveries).
 
+-- Returns the id of the pool that p_parts describe, such as a source and a queue.
 CREATE FUNCTION deadletters_pool_id(VARIADIC p_parts text[]) RETURNS bigint LANGUAGE sql STABLE AS $$
     SELECT hashtextextended(p_parts::text, 0)
 $$;
 
--- Says whether a worker is among the p_each_end oldest or newest pollers of a pool, and whether the pool has another
--- live worker. Takes no locks.
+-- Ranks the worker with the row id p_worker in the pool p_pool. A lower id is an older worker. Takes no locks.
+--
+-- Returns one row:
+--     is_needed: fewer than p_each_end live pollers are older than this worker, or fewer than p_each_end are newer.
+--     is_shared: the pool has another live worker.
 CREATE FUNCTION deadletters_rank_poller(p_pool bigint, p_worker bigint, p_each_end integer)
 RETURNS TABLE (is_needed boolean, is_shared boolean) LANGUAGE sql STABLE AS $$
     SELECT least(count(*) FILTER (WHERE p.polls_until > statement_timestamp() AND p.worker_id < p_worker),
@@ -26,21 +33,24 @@ $$;
 CREATE FUNCTION deadletters_choose_pools(p_worker deadletters_source_workers, OUT pools bigint[], OUT is_poller boolean)
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
+    -- How many of the oldest, and how many of the newest, workers poll in each kind of pool.
     c_for_queue CONSTANT integer := 2;
     c_for_source CONSTANT integer := 4;
     c_for_unshared_queues CONSTANT integer := 25;
     v_brokers text := ARRAY(SELECT unnest(p_worker.brokers) ORDER BY 1);
     v_pool bigint;
 BEGIN
-    -- The queues of worker_direct and of broadcasts, which Celery makes for each worker, have no pools.
+    -- 1. One pool for each of the worker's queues. The queues that Celery creates for a single worker, for
+    --    worker_direct (.dq2) and for broadcasts (bcast.), have no pools.
     SELECT coalesce(array_agg(pool), '{}'), coalesce(bool_or(r.is_shared), false) INTO pools, is_poller
       FROM unnest(p_worker.destinations) AS queue,
            deadletters_pool_id(p_worker.source, queue, v_brokers, p_worker.build) AS pool,
            deadletters_rank_poller(pool, p_worker.id, c_for_queue) r
      WHERE queue NOT LIKE '%.dq2' AND queue NOT LIKE 'bcast.%' AND r.is_needed;
 
-    -- A project can also give each worker a queue of its own, so the number that poll for such queues is limited. The
-    -- others keep their rows, from which a second worker learns that the queue is shared.
+    -- 2. One pool for the workers that share no queue. A project can give each worker its own queue, so this pool
+    --    limits how many of them poll. The others keep their rows from step 1, from which a second worker learns that
+    --    the queue is shared.
     IF pools <> '{}' AND NOT is_poller THEN
         v_pool := deadletters_pool_id(p_worker.source, 'unshared');
         SELECT r.is_needed INTO is_poller FROM deadletters_rank_poller(v_pool, p_worker.id, c_for_unshared_queues) r;
@@ -49,7 +59,8 @@ BEGIN
         END IF;
     END IF;
 
-    -- In a small source, heartbeats are too rare to replace a poller quickly. This pool has room for all its workers.
+    -- 3. One pool for the whole source. In a small source, heartbeats are too rare to replace a poller quickly, so this
+    --    pool has room for all of its workers.
     v_pool := deadletters_pool_id(p_worker.source);
     IF (SELECT r.is_needed FROM deadletters_rank_poller(v_pool, p_worker.id, c_for_source) r) THEN
         pools := pools || v_pool;
@@ -58,10 +69,12 @@ BEGIN
     pools := ARRAY(SELECT DISTINCT unnest(pools) ORDER BY 1);
 END $$;
 
--- Returns true if a worker that has just claimed should poll, and stores that for the others.
+-- Returns true if a worker that has just claimed should keep polling, and stores that choice for the other workers.
+-- Only claims call this function, so a worker that stops claiming loses its place.
 --
--- Only claims call this, so a worker that stops claiming loses its place. Unless the choice has changed, it writes once
--- in p_interval. The place lasts p_grace longer.
+-- p_has_broker: if false, the worker leaves all pools and does not poll.
+-- p_interval: how often the rows are rewritten while the choice stays the same.
+-- p_grace: how much longer than p_interval the worker keeps its place.
 -- Locks: the worker's rows in deadletters_pollers, if it writes. The caller has called deadletters_begin_claim.
 CREATE FUNCTION deadletters_renew_poller(
     p_source text, p_worker uuid, p_has_broker boolean, p_interval interval, p_grace interval
@@ -75,6 +88,7 @@ BEGIN
     IF FOUND AND p_has_broker THEN
         SELECT * INTO v_pools, v_is_poller FROM deadletters_choose_pools(v_worker);
     END IF;
+    -- Rewrite the rows if the pools or the choice have changed, or if the worker's place is about to expire.
     IF (SELECT coalesce(array_agg(p.pool ORDER BY p.pool), '{}') <> v_pools
                OR bool_or(p.polls_until > statement_timestamp() + p_grace) <> v_is_poller
           FROM deadletters_pollers p WHERE p.worker_id = v_worker.id) THEN
@@ -104,10 +118,12 @@ BEGIN
                                                           p_lease, p_silence, p_patience, clock_timestamp() - p_overdue));
 END $$;
 
--- Stores and returns a worker's heartbeat_delay. There is none unless p_may_wait, nor for a worker with a place in a pool:
--- it may be the only one that can take a recovery.
+-- Stores and returns a worker's heartbeat_delay: the extra time that it may wait before its next heartbeat.
 --
--- Locks: none but the worker's row, which the caller's heartbeat has locked.
+-- The delay is that of the source's row in deadletters_receptions. It is zero if p_may_wait is false. It is also zero
+-- for a worker with a place in a pool, because that may be the only worker that can take a recovery.
+--
+-- Locks: only the worker's row, which the caller's heartbeat has already locked.
 CREATE FUNCTION deadletters_delay_heartbeat(p_source text, p_worker uuid, p_may_wait boolean)
 RETURNS interval LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE

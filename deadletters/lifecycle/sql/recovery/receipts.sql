@@ -1,6 +1,19 @@
--- Issue recovery tokens, and record what became of the messages that carry them. See models.RecoveryToken.
+-- Track the recoveries whose messages go to another system, and record their outcomes.
+--
+-- Terms:
+--   - A *token* (RecoveryToken, which describes the columns) records one such recovery, and travels with its message.
+--   - A *receipt* is a consumer's confirmation that it has processed the message. See deadletters_confirm.
+--   - A *refusal* means that the message could not be sent, or that its consumer would not run it. See
+--     deadletters_refuse.
+--   - A *cycle* numbers a message's stays in its queue. A token has the letter's cycle + 1, and the letter's own cycle
+--     catches up when the message is known to have left the outbox.
+--   - An *occurrence* is one failure of a letter, and an *item* is a letter's row in a run. Both record the outcome of
+--     a recovery.
+--
+-- docs/sql.md explains the placeholders, the lock order and the planner workarounds, such as "IS TRUE".
 
--- Issues a token for the message that has just been queued for each letter. The caller has locked the letters.
+-- Creates a token for each of p_letters that is imported or belongs to the outbox, just after its message has been
+-- queued. The caller has locked the letters.
 CREATE FUNCTION deadletters_issue_tokens(p_letters uuid[], p_now timestamptz) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -11,7 +24,9 @@ BEGIN
      WHERE l.dead_letter_id = ANY (p_letters) AND (l.origin IS NOT NULL OR l.source_table = 'wh_outbox');
 END $$;
 
--- Returns the latest token of a letter's delivery cycle, or no row. A withdrawn message leaves its cycle to the next.
+-- Returns a letter's latest token of the cycle p_cycle, or no row. A cycle can have several tokens, because the next
+-- recovery reuses the cycle of a recovery that was cancelled before it was sent. Takes no locks.
+--
 -- "id + 0" keeps the planner from scanning the primary key backwards instead of using the letter's index.
 CREATE FUNCTION deadletters_get_token(p_letter uuid, p_cycle integer) RETURNS SETOF deadletters_recovery_tokens
 LANGUAGE sql STABLE AS $$
@@ -19,15 +34,18 @@ LANGUAGE sql STABLE AS $$
      WHERE t.dead_letter_id = p_letter AND t.cycle = p_cycle ORDER BY t.id + 0 DESC LIMIT 1
 $$;
 
--- Returns true if an operator has reopened the letter since a token was issued. The person wants the work to be done again,
--- so no receipt, refusal or publication of that token decides the letter's status.
+-- Returns true if a token was issued before an operator reopened its letter. The operator wants the work to be done
+-- again, so no receipt, refusal or publication of that token may change the letter's status.
 CREATE FUNCTION deadletters_predates_reopening(p_issued_at timestamptz, p_reopened_at timestamptz) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT (p_issued_at < p_reopened_at) IS TRUE
 $$;
 
--- Returns the parameter names of the workers that have refused a letter, to append to its own, and then UNREGISTERED
--- if any of its failures was that of an unregistered task. See common/calls.py.
+-- Returns text to append to a letter's stored parameter names, so that masking also uses the names of later builds.
+-- common/calls.py describes the format. Takes no locks.
+--
+-- The text has up to 20 lists of names from workers that have refused the letter, each after ';;'. It ends with ';;?'
+-- (UNREGISTERED) if a worker has ever reported the task as unregistered.
 CREATE FUNCTION deadletters_get_later_parameters(p_letter uuid) RETURNS text LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN array_to_string(ARRAY(
@@ -40,7 +58,8 @@ END $$;
 
 -- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.
 --
--- A failure of the message disproves a refusal by its sender, but not that of a consumer who got another delivery.
+-- A refusal by the sender is ignored once the message has failed or succeeded, because the message must have been sent
+-- after all. A consumer's refusal (refused_at) still counts, because that consumer may have had another delivery.
 CREATE FUNCTION deadletters_get_refusal(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens LANGUAGE sql STABLE AS $$
     SELECT t.* FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
      WHERE l.dead_letter_id = p_letter AND t.refusal_code IS NOT NULL
@@ -67,11 +86,13 @@ DECLARE
     v_items uuid[];
     v_count integer;
 BEGIN
+    -- 1. Mark the tokens as sent.
     SELECT array_agg(m.dead_letter_id), array_agg(t.id) INTO v_letters, v_tokens
       FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, cycle integer)
       LEFT JOIN LATERAL deadletters_get_token(m.dead_letter_id, m.cycle) t ON true;
     UPDATE deadletters_recovery_tokens SET sent_at = p_now WHERE id = ANY (v_tokens);
 
+    -- 2. Update the letters whose message was accepted, unless an outcome has already advanced their cycle.
     WITH accepted AS (
         UPDATE wh_dead_letters l
            SET recovery_status = CASE m.state WHEN 'redelivered' THEN {{RecoveryStatus.REDELIVERED}}
@@ -86,7 +107,7 @@ BEGIN
     )
     SELECT array_agg(a.dead_letter_id), array_agg(a.current_item_id) INTO v_redelivered, v_items
       FROM accepted a WHERE a.state = 'redelivered';
-    -- A letter that is already open again may have just gained a warning.
+    -- A letter that has already failed again may now have the warning 'in_flight'. If so, unschedule it.
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (v_letters)
        AND CASE WHEN l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
@@ -95,6 +116,7 @@ BEGIN
         RETURN 0;
     END IF;
 
+    -- 3. If no receipt is expected, end the recovery on the occurrence and the item.
     UPDATE deadletters_occurrences o SET outcome = 'redelivered', recovery_ended_at = p_now
      WHERE o.id = ANY (deadletters_latest_occurrences(v_redelivered))
        AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome = 'timed_out');
@@ -106,12 +128,13 @@ END $$;
 
 -- Ends recoveries of imported letters that could not be sent, or that their consumer refused to run.
 --
--- This is not a failure of the message, so the letter keeps its error and group, and the token stores the refusal. The
--- letter is held, unless its destination was only unavailable. It does not change if it has been closed, or sent again.
+-- A refusal is not a failure of the message, so the letter keeps its error and group, and the token stores the refusal.
+-- The letter is held, unless its destination was only unavailable. A letter that has since been closed or sent again
+-- keeps its status.
 --
--- p_refusals: array of {token_id, code, text}. The code of a refusal by the sender is a Cause. A consumer's also has
---     source, and can have build, parameters and fits_by_name.
--- p_is_from_consumer: the refusal is the outcome of a message that has arrived.
+-- p_refusals: array of {token_id, code, text}. If the sender gave up, the code is a Cause. A consumer's refusal also
+--     has the key source, and can have build, parameters and fits_by_name. See RecoveryToken.
+-- p_is_from_consumer: true if the consumer refused the message, and false if the sender could not deliver it.
 -- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_refuse(p_refusals jsonb, p_is_from_consumer boolean, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
@@ -128,12 +151,14 @@ DECLARE
     v_hold_reason text;
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
-    -- The last two builds of a source are enough to tell whether it has had only one since any given time.
+    -- For the sources whose refusals name no build, read the two most recent builds. Two are enough to tell whether the
+    -- source has run only one build since a token was issued.
     SELECT jsonb_agg(b) INTO v_builds FROM unnest(v_unnamed) AS s(name), LATERAL (
         SELECT s.name AS source, w.build,
                max(w.last_seen_at + CASE WHEN w.is_stopped THEN interval '0' ELSE {{worker_timeout}} + w.heartbeat_delay END) AS live_until
           FROM deadletters_source_workers w WHERE w.source = s.name GROUP BY w.build ORDER BY live_until DESC LIMIT 2) b;
     FOR v_refusal IN SELECT jsonb_array_elements(p_refusals) LOOP
+        -- 1. Store the refusal on the token.
         UPDATE deadletters_recovery_tokens t
            SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
                refusal_source = v_refusal ->> 'source', refusal_parameters = v_refusal ->> 'parameters',
@@ -149,12 +174,13 @@ BEGIN
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT FOUND;
         IF v_token.refusal_parameters <> '' THEN
-            -- The names can mask more. This resets the search entry, and makes an editor's numbered masks stale.
+            -- The worker's parameter names can mask more arguments. Assigning metadata to itself fires the trigger that
+            -- resets the search entry, and the new row_version makes an open payload editor stale.
             UPDATE wh_dead_letters l SET metadata = l.metadata, row_version = l.row_version + 1
              WHERE l.dead_letter_id = v_token.dead_letter_id;
         END IF;
 
-        -- The loss of the worker or drainer that was to send the message says nothing about the message.
+        -- 2. End the run's item. A crash of the sender says nothing about the message, so it counts as a timeout.
         v_is_lost := NOT p_is_from_consumer AND v_token.refusal_code = 'worker_lost';
         UPDATE deadletters_recovery_items i
            SET state = CASE WHEN v_is_lost THEN 'timed_out' ELSE 'failed_differently' END,
@@ -162,6 +188,8 @@ BEGIN
          WHERE i.item_id = v_token.item_id
            AND (i.state IN ('sent', 'timed_out', 'redelivered') AND i.cycle < v_token.cycle) IS TRUE;
 
+        -- 3. Choose the hold reason and the event. The reason is NULL if the sender only ran out of attempts or delays.
+        --    The letter then returns to its policy.
         v_hold_reason := CASE
             WHEN v_token.refusal_parameters IS NOT NULL THEN 'refused'
             WHEN p_is_from_consumer AND v_token.refusal_code IN ({{needs_build_refusals}}) THEN 'needs_build'
@@ -171,6 +199,8 @@ BEGIN
         v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
                         ELSE 'refuse' END;
 
+        -- 4. Apply the event, unless the letter has since been recovered, reopened or sent again. A recovery that is
+        --    still in the outbox has the cycle l.cycle + 1.
         UPDATE wh_dead_letters l SET cycle = v_token.cycle
          WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
            AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)
@@ -185,13 +215,15 @@ BEGIN
     PERFORM deadletters_apply_policies(v_letters, p_now);  -- A letter whose status stays may have lost a warning.
 END $$;
 
--- Records failures that carry a valid token, but have been stored in another letter than the token's.
+-- Records failures that carry one letter's token, but have been stored as another letter.
 --
--- Nothing tells whether the consumer has changed the recovered message, or has copied its headers to a message of its
--- own. Either counts against the run, whatever else is reported. The token's letter keeps its status, so only one of the
--- two is open, and a receipt still closes it. The other letter has a fresh budget, so a warning keeps policies from looping.
+-- The consumer may have changed the recovered message, or copied its headers to a message of its own. There is no way
+-- to tell, so the run's item counts as failed, whatever else is reported. The token's letter keeps its status, so only
+-- one of the two letters is open, and a receipt can still close it. The other letter has used none of its automatic
+-- recoveries, so it gets a warning that keeps policies from sending it in a loop.
 --
--- p_failures: array of {token_id, dead_letter_id}. Locks: tokens, then items. The caller has locked both letters of each.
+-- p_failures: array of {token_id, dead_letter_id}, where dead_letter_id is the other letter.
+-- Locks: tokens, then items. The caller has locked both letters of each failure.
 CREATE FUNCTION deadletters_record_other_letters(p_failures jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
@@ -220,10 +252,12 @@ BEGIN
     PERFORM deadletters_apply_policies(v_letters, p_now);
 END $$;
 
--- Returns true if a letter's message has failed after the success that a token confirms.
+-- Returns true if a letter's message has failed after the success that p_token confirms. Takes no locks.
 --
 -- A receipt without a time counts as later than the failures of its own token, and earlier than those of later tokens.
--- An outbox message can have several consumers, so the success of one never cancels the failure of another.
+--
+-- p_is_outbox: the letter belongs to the outbox. Its message can have several consumers, and the success of one does
+--     not cancel the failure of another. So any failure of this token or a later one counts.
 CREATE FUNCTION deadletters_failed_after(p_token deadletters_recovery_tokens, p_is_outbox boolean) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -234,7 +268,8 @@ BEGIN
                     ELSE coalesce(greatest(t.failed_at, t.copy_failed_at) > p_token.succeeded_at, t.id > p_token.id) END);
 END $$;
 
--- Returns true if a token's receipt closes its letter, which has been neither edited nor reopened, nor has failed since.
+-- Returns true if the receipt of p_token makes its letter recovered. It does unless the letter has since been edited or
+-- reopened, or has failed again. Takes no locks.
 CREATE FUNCTION deadletters_closes_letter(p_token deadletters_recovery_tokens) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -244,13 +279,14 @@ BEGIN
               FROM wh_dead_letters l WHERE l.dead_letter_id = p_token.dead_letter_id);
 END $$;
 
--- Records receipts. A repeated receipt changes nothing, unless it has a later time or a logged warning.
+-- Records receipts, and marks their letters as recovered, whatever their status.
 --
--- A receipt closes its letter, whatever the status, unless the letter has since been edited or reopened, or has failed.
--- It then only gives the letter a warning; see deadletters_get_warnings.
+-- If a letter has since been edited or reopened, or has failed again, the receipt only gives it a warning; see
+-- deadletters_get_warnings. A repeated receipt changes nothing, unless it has a later time or a logged warning.
 --
 -- p_receipts: array of {id, succeeded_at, logged_warning}, at most one per token. The caller has checked the tokens.
--- Returns the number of items ended. Locks: letters in id order, then tokens, occurrences and items.
+-- Returns the number of items ended.
+-- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_confirm(p_receipts jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
 LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
@@ -271,6 +307,7 @@ BEGIN
           FROM jsonb_to_recordset(p_receipts) AS r(id bigint, logged_warning text)
          WHERE t.id = ANY (v_tokens) AND t.id = r.id AND r.logged_warning IS NOT NULL;
     END IF;
+    -- 1. Store the receipts on the tokens. Only new or later receipts go on to the next steps.
     WITH confirmed AS (
         UPDATE deadletters_recovery_tokens t SET confirmed_at = coalesce(t.confirmed_at, p_now), succeeded_at = r.succeeded_at
           FROM jsonb_to_recordset(p_receipts) AS r(id bigint, succeeded_at timestamptz)
@@ -280,8 +317,9 @@ BEGIN
     )
     SELECT array_agg(c.id), array_agg(c.dead_letter_id) INTO v_confirmed_tokens, v_confirmed_letters FROM confirmed c;
 
-    -- A recovery has succeeded unless its own message failed afterwards, even if it can no longer close the letter.
-    -- An occurrence shows its latest recovery, which may not be the one that succeeded.
+    -- 2. Choose the letters, occurrences and items to mark as recovered. An item has succeeded unless its own message
+    --    failed afterwards, even if the receipt does not close the letter. An occurrence records only its latest
+    --    recovery, so in that case it is marked only if it has not been sent again since this token was issued.
     SELECT coalesce(array_agg(t.dead_letter_id) FILTER (WHERE r.closes_letter), '{}'),
            array_agg(o.id) FILTER (WHERE r.closes_letter OR r.has_succeeded AND o.recovery_sent_at <= t.issued_at),
            array_agg(t.item_id) FILTER (WHERE r.has_succeeded), array_agg(r.current_item_id) FILTER (WHERE r.closes_letter)
@@ -297,7 +335,7 @@ BEGIN
             WHERE o.dead_letter_id = t.dead_letter_id AND o.number = t.occurrence_number LIMIT 1) o ON true
      WHERE t.id = ANY (v_confirmed_tokens);
 
-    -- The receipt can arrive before the outbox has recorded the redelivery, which then changes nothing.
+    -- 3. Close the letters. If the receipt arrives before the outbox has recorded the send, advance the cycle here.
     UPDATE wh_dead_letters l SET cycle = l.cycle + 1
      WHERE l.dead_letter_id = ANY (v_closed)
        AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL) IS TRUE;
@@ -305,23 +343,26 @@ BEGIN
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     IF FOUND THEN
-        -- Whoever has started another recovery did not know that this one has done its work.
-        -- confirmed_at selects the tokens with a first receipt. The condition on t.id only lets the query use the primary key.
+        -- 4. If the receipt does not close its letter, cancel any newer recovery, which was started without knowing
+        --    that this one had done the work. "confirmed_at = p_now" selects the tokens whose first receipt this is.
+        --    The condition on t.id only lets the query use the primary key.
         PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
             SELECT t.dead_letter_id FROM deadletters_recovery_tokens t
              WHERE t.id = ANY (v_confirmed_tokens) AND t.confirmed_at = p_now AND NOT deadletters_predates_reopening(
                    t.issued_at, (SELECT l.reopened_at FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id))
         ), 'cancel', p_now), p_now);
+        -- Also release a letter that was held only because this outcome was missing.
         PERFORM deadletters_apply_event(ARRAY(
             SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
              WHERE l.dead_letter_id = ANY (v_confirmed_letters) AND (l.hold_reason = 'no_outcome') IS TRUE
                AND t.confirmed_at IS NOT NULL), 'release', p_now);
     END IF;
+    -- 5. Record the outcome on the occurrences and items.
     UPDATE deadletters_occurrences o SET outcome = 'recovered', skip_reason = NULL, recovery_ended_at = p_now
      WHERE o.id = ANY (v_occurrences || deadletters_latest_occurrences(v_closed))
        AND o.recovery_sent_at IS NOT NULL AND o.outcome IS DISTINCT FROM 'recovered';
 
-    -- A later run that is still waiting for the letter has nothing more to wait for.
+    -- If a later run has sent a closed letter again, skip its item, because the work was already done.
     UPDATE deadletters_recovery_items i
        SET state = CASE WHEN i.item_id = ANY (v_items) THEN 'recovered' ELSE 'skipped' END,
            reason = CASE WHEN i.item_id = ANY (v_items) THEN '' ELSE 'recovered_earlier' END,
@@ -334,9 +375,10 @@ END $$;
 
 -- Records that a destination has accepted an outbox message which was dead-lettered while it was being published.
 --
--- The letter becomes redelivered, even if it was held or given up, and stops blocking its stream. If it has been edited
--- or its message has failed at a consumer, the publish does not settle it, and it is held for an operator instead.
+-- The letter becomes redelivered (shown as Unconfirmed), even if it was held or given up, and stops blocking its
+-- stream. If the letter has been edited, or its message has failed at a consumer, it is held for an operator instead.
 --
+-- p_message, p_position, p_cycle: the id, position and cycle of the outbox message.
 -- p_letter: the letter that the message was recovered from, or NULL.
 -- Locks: the letter, its token, streams, messages, then occurrences and items.
 CREATE FUNCTION deadletters_settle_late_publish(

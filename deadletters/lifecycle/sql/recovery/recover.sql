@@ -1,8 +1,8 @@
--- Recover dead letters, in this order: lock them, check them, queue their messages, mark them as recovering and, once
--- a handler has succeeded, as recovered.
+-- Recover dead letters, in this order: lock them, check them, queue their messages and mark them as recovering. Once a
+-- handler has succeeded, deadletters_settle_recovered marks its letter as recovered.
 --
--- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
--- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
+-- Start reading at deadletters_recover_batch. An *item* is a letter's row in a run, and an *occurrence* is one failure
+-- of a letter. docs/sql.md explains the other terms, the placeholders, the lock order and the planner workarounds.
 
 -- Returns dead letters to their queues, at their original positions and with their attempts reset. Deduplication
 -- does not apply. An edited payload is sent under the message id of its version.
@@ -31,6 +31,7 @@ DECLARE
     v_request jsonb;
 BEGIN
     BEGIN
+        -- First try the whole batch at once. Any error rolls this block back.
         PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_ids) ORDER BY l.dead_letter_id FOR UPDATE;
         RETURN QUERY SELECT *, NULL::text FROM deadletters_requeue(p_requests, p_actor, p_kind, p_generation, p_now);
         RETURN;
@@ -52,13 +53,17 @@ BEGIN
             WHEN insufficient_resources OR system_error OR transaction_rollback OR invalid_transaction_state THEN
                 RAISE;  -- Not caused by this letter.
             WHEN OTHERS THEN
+                -- 55P03 is lock_not_available.
                 RETURN QUERY SELECT (v_request ->> 'dead_letter_id')::uuid, (v_request ->> 'item_id')::uuid, NULL::text,
                                     CASE SQLSTATE WHEN '55P03' THEN 'locked' ELSE 'broken' END, SQLSTATE;
         END;
     END LOOP;
 END $$;
 
--- Recovers one letter. Returns the outcome of deadletters_recover_batch, or NULL if the letter does not exist.
+-- Recovers one letter, even if it is held. This is a shortcut for deadletters_recover_batch, and takes the same locks.
+--
+-- p_actor: the name to record as the sender. p_scheduled: recover as the schedule does, instead of as an operator.
+-- Returns 'sent' or the reason why the letter was not sent, or NULL if the letter does not exist.
 CREATE FUNCTION recover_dead_letter(
     p_dead_letter_id uuid, p_actor text, p_scheduled boolean DEFAULT false,
     p_now timestamptz DEFAULT clock_timestamp()
@@ -82,10 +87,12 @@ DECLARE
 BEGIN
     -- A new pause waits for this transaction, and then cancels the recoveries that this transaction has queued.
     PERFORM pg_advisory_xact_lock_shared(hashtext('deadletters.recovery_pauses'));
+    -- 1. Check the requests.
     SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
            array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
       INTO v_checked, v_eligible, v_sources FROM deadletters_check_requests(p_requests, p_kind, p_now) c;
 
+    -- 2. Insert the messages of the eligible letters into their queues.
     IF 'wh_inbox' = ANY (v_sources) THEN
         v_sent := ARRAY(SELECT deadletters_emit_wh_inbox(v_eligible, p_generation, p_now));
         -- A broker letter has never been in the inbox, so it counts as a new message.
@@ -106,20 +113,26 @@ BEGIN
         v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_generation, p_now));
     END IF;
 
+    -- 3. Mark the letters. A recovery that leaves through the outbox also gets a token; see receipts.sql.
     PERFORM deadletters_mark_recovering(v_sent, v_eligible, p_actor, p_kind, p_generation, p_now);
     IF v_sources && '{connector, wh_outbox}' THEN
         PERFORM deadletters_issue_tokens(v_sent, p_now);
     END IF;
 
     RETURN QUERY
+    -- An eligible letter that was not sent already had a message in the queue, which is a 'conflict'.
     SELECT c.dead_letter_id, c.item_id, CASE c.source WHEN 'connector' THEN 'wh_outbox' ELSE c.source END,
            coalesce(c.rejection, CASE WHEN c.dead_letter_id = ANY (v_sent) THEN 'sent' ELSE 'conflict' END)
       FROM jsonb_to_recordset(v_checked) AS c(dead_letter_id uuid, item_id uuid, source text, rejection text);
 END $$;
 
--- Returns, for each request, the message to queue and its rejection, if any. Takes no locks.
+-- Checks the requests of deadletters_recover_batch. Takes no locks.
 --
--- source: the queue's table, or 'connector'. original_id: the message id before the payload was edited.
+-- Returns one row for each request:
+--     message_id: the id for the message. An edited payload has its own id.
+--     original_id: the message id before the payload was edited, or NULL.
+--     source: the table of the queue to send the message to, or 'connector' for an imported letter.
+--     rejection: why the letter may not be sent, or NULL. See rules/rejections.sql.
 CREATE FUNCTION deadletters_check_requests(p_requests jsonb, p_kind text, p_now timestamptz)
 RETURNS TABLE (dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid, source text, rejection text)
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
@@ -138,9 +151,11 @@ BEGIN
            WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'
+           -- A run does not send a letter whose stream is blocked, unless it sends the blocking letter in this batch.
            WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
                 SELECT FROM deadletters_blocking_letter(l.letter) AS blocker WHERE blocker <> ALL (v_requested))
                THEN 'stream_blocked'
+           -- Another letter already has the edited message's id.
            WHEN edit.message_id <> l.source_id AND EXISTS (
                 SELECT FROM wh_dead_letters o
                  WHERE o.source_id = edit.message_id AND o.source_table = l.source_table)
@@ -229,8 +244,8 @@ DECLARE
     v_skip_reason text;
     v_count integer := 0;
 BEGIN
-    -- Drainers usually pass one letter, and statements on a single key can reuse their plans. Sequential scans are off so
-    -- that a plan that was cached for empty tables does not read them in full later.
+    -- Drainers usually pass one letter, and statements on a single key can reuse their plans. Sequential scans are off
+    -- so that a plan that was cached for empty tables does not read them in full later.
     FOR v_letter IN SELECT unnest(p_dead_letters) ORDER BY 1 LOOP
         v_skip_reason := p_skip_reasons ->> v_letter::text;
         SELECT l.current_item_id, l.occurrence_count INTO v_item, v_number
@@ -245,7 +260,8 @@ BEGIN
                skip_reason = v_skip_reason, recovery_ended_at = p_now
          WHERE o.dead_letter_id = v_letter AND o.number = v_number
            AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome IN ('timed_out', 'redelivered'));
-        -- IS TRUE keeps the planner from scanning a partial index on the state, instead of looking up the letter's items.
+        -- IS TRUE keeps the planner from scanning a partial index on the state, instead of looking up the letter's
+        -- items.
         UPDATE deadletters_recovery_items i
            SET state = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                reason = coalesce(v_skip_reason, ''), ended_at = p_now, delayed_until = NULL

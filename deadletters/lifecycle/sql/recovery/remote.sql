@@ -1,14 +1,18 @@
--- Lease the recoveries of remote sources to their workers. See connectors/remote/claims.py.
+-- Let the workers of a *remote source* (another service that connects over HTTP) claim its recoveries. See
+-- connectors/remote/claims.py.
 --
--- They are outbox rows in a lane that drainers skip. lease_token is the id of the claim, and instance_id that of the
--- worker. They have no stream.
+-- Each such recovery is a row in wh_outbox, without a stream, and with a destination that the drainers skip. A *claim*
+-- is a worker's request for recoveries, which leases those rows: lease_token is the id of the claim, and instance_id is
+-- the id of the worker. The worker publishes the messages to its broker, and then acknowledges them.
 
--- Waits for the worker's other claims, so that a repeated request finds what the first has leased.
+-- Starts the claim p_claim of the worker p_worker. It first waits for the worker's other claims, so that a repeated
+-- request finds the recoveries that the first request has leased.
 --
--- is_described: the worker's row has these destinations and any given brokers. NULL if there is no row.
--- is_recent: that row was written within p_interval.
--- is_repeated: the claim already has recoveries.
--- Locks: an advisory lock for the worker. A row lock would be a write.
+-- Returns:
+--     is_described: the worker's row already has p_destinations, and p_brokers if given. NULL if the worker has no row.
+--     is_recent: that row was written within p_interval.
+--     is_repeated: this claim has already leased recoveries.
+-- Locks: an advisory lock for the worker. Locking the worker's row instead would cause a write for every claim.
 CREATE FUNCTION deadletters_begin_claim(
     p_source text, p_worker uuid, p_claim uuid, p_destinations text[], p_brokers text[], p_interval interval,
     OUT is_described boolean, OUT is_recent boolean, OUT is_repeated boolean
@@ -25,18 +29,20 @@ BEGIN
            AND w.lease_token = p_claim AND w.instance_id = p_worker);
 END $$;
 
--- Returns the recoveries that a worker may claim now, oldest first, and whether the claim of each has expired.
+-- Locks and returns the recoveries that the worker p_worker may claim now, oldest first. The result is_expired is true
+-- if an earlier claim on the recovery has expired. The caller then ends that claim.
 --
--- The caller ends an expired claim. It is returned once its holder has been silent for p_silence plus its
--- heartbeat_delay, or p_patience after the claim.
+-- p_destinations, p_brokers: the queues and brokers that the worker can publish to.
+-- p_limit, p_max_bytes: limits on the number and total size of the results. The first recovery can have any size.
+-- p_lease: the duration of a lease, so that lease_expiry - p_lease is the time of a claim.
+-- p_silence: a claim expires once its worker has been silent for this long, plus that worker's heartbeat_delay.
+-- p_patience: a claim expires after this long, even if its worker is not silent.
 --
--- The claiming worker must itself have been in contact for p_silence: after an outage of the dashboard, every holder
--- looks silent, and needs time to send its acknowledgements. The same goes for a letter whose broker the worker does
--- not list, which is left for p_patience to the workers that do.
+-- A worker is *established* once it has been in contact for p_silence. Only an established worker gets expired claims:
+-- after an outage of the dashboard, every worker looks silent, and needs time to send its acknowledgements.
 --
--- p_limit, p_max_bytes: limits on the result. The first recovery can have any size.
--- Locks: the letter and then the message of each recovery that it returns, skipping locked ones. The cursor locks nothing,
--- because a plan may read more rows than are fetched.
+-- Locks: the letter and then the message of each recovery that it returns, skipping locked ones. The cursor locks
+-- nothing, because a plan may read more rows than are fetched.
 CREATE FUNCTION deadletters_lock_claimable(
     p_source text, p_worker uuid, p_destinations text[], p_brokers text[], p_limit integer, p_max_bytes bigint,
     p_lease interval, p_silence interval, p_patience interval, p_now timestamptz DEFAULT clock_timestamp()
@@ -55,24 +61,31 @@ DECLARE
                SELECT coalesce(l.envelope_bytes + octet_length(l.metadata::text), 0) AS bytes FROM wh_dead_letters l
                 WHERE l.dead_letter_id = w.dead_letter_id AND l.source_table = p_source LIMIT 1) l
          WHERE w.stream_id IS NULL AND w.processed_at IS NULL
+           -- The due messages of this source, written as a range so that the planner uses the index.
            AND (coalesce(w.destination, ''), w.scheduled_for) >= (v_lane, '-infinity')
            AND (coalesce(w.destination, ''), w.scheduled_for) <= (v_lane, p_now)
-           -- The dashboard may have refused the acknowledgement. See connectors/celery/reception.py.
+           -- Leave a claim alone if the dashboard may have been unable to receive its acknowledgement. See
+           -- connectors/celery/reception.py.
            AND (w.lease_token IS NULL OR NOT EXISTS (
                 SELECT FROM deadletters_receptions r WHERE r.source = p_source AND r.heard_until < w.lease_expiry + p_lease))
+           -- The worker has the message's queue and, if the message requires one, its build.
            AND w.event_data ->> 'destination' = ANY (p_destinations)
            AND (w.only_generation IS NULL OR w.only_generation = v_build)
+           -- The message is unclaimed, or its claim has expired.
            AND (w.lease_token IS NULL OR v_is_established AND w.lease_expiry - p_lease <= p_now - p_silence AND (
                 w.lease_expiry - p_lease <= p_now - p_patience OR NOT EXISTS (
                 SELECT FROM deadletters_source_workers k
                  WHERE k.source = p_source AND k.worker_id = w.instance_id
                    AND k.last_seen_at + k.heartbeat_delay > p_now - p_silence)))
+           -- The worker has the message's broker, or no other worker lists it. An established worker ignores the
+           -- workers that have been silent for p_patience.
            AND (w.event_data ->> 'broker' IS NULL OR w.event_data ->> 'broker' = ANY (p_brokers)
                 OR w.event_data ->> 'broker' NOT IN (
                    SELECT unnest(k.brokers) FROM deadletters_source_workers k
                     WHERE k.source = p_source AND (k.last_seen_at > p_now - p_patience OR NOT v_is_established)))
          ORDER BY coalesce(w.destination, ''), w.scheduled_for, w.position;
 BEGIN
+    -- Return nothing if the outbox allows no claims for this destination at present.
     IF queues_claim_limit_wh_outbox(v_lane, p_limit, p_lease) = 0 THEN
         RETURN;
     END IF;
@@ -81,7 +94,7 @@ BEGIN
 
     FOR v_next IN v_candidates LOOP
         EXIT WHEN v_count > 0 AND v_bytes + v_next.bytes > p_max_bytes;
-        -- The message has another version if it was claimed after the cursor was opened.
+        -- Comparing xmin skips a message that another worker has claimed since the cursor was opened.
         PERFORM FROM wh_dead_letters l, wh_outbox w
           WHERE l.dead_letter_id = v_next.dead_letter_id AND w.message_id = v_next.message_id AND w.xmin = v_next.version
             FOR UPDATE OF l, w SKIP LOCKED;

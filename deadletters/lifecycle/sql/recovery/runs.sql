@@ -1,7 +1,8 @@
--- Send the items of recovery runs and record their outcomes.
+-- Send the items of recovery runs and record their outcomes. A *run* recovers a set of letters, and an *item* is one
+-- letter in one run. Start reading at deadletters_send_recovery_items.
 --
--- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
--- "LATERAL (... LIMIT 1)" looks up each row by key. With outdated statistics, a plain join could read the whole table.
+-- docs/sql.md explains the other terms, the placeholders, the lock order and the planner workarounds. A function takes
+-- no locks unless its comment says so.
 
 -- Records the outcomes of sent items. A late outcome replaces only a timeout or an unconfirmed redelivery.
 --
@@ -19,7 +20,7 @@ BEGIN
        AND i.state IN ('sent', 'timed_out', 'redelivered');
 END $$;
 
--- Returns a hash of a letter's edited payload, or NULL if the original has been restored.
+-- Returns a hash of a letter's edited payload, or NULL if the payload is the original.
 CREATE FUNCTION deadletters_hash_edit(p_letter uuid) RETURNS bytea LANGUAGE sql STABLE AS $$
     SELECT sha256(coalesce(edit.envelope_raw, convert_to(edit.envelope::text, 'UTF8')))
       FROM (SELECT * FROM deadletters_payload_versions WHERE dead_letter_id = p_letter ORDER BY version DESC LIMIT 1) edit
@@ -27,7 +28,9 @@ CREATE FUNCTION deadletters_hash_edit(p_letter uuid) RETURNS bytea LANGUAGE sql 
      WHERE edit.message_id <> original.message_id
 $$;
 
--- Returns the value that letters share if they would make the same call at p_destination. See connectors/celery/calls.py.
+-- Returns an id that is equal for letters that would run the same task with the same arguments at p_destination. Runs
+-- use it to find duplicates. See connectors/celery/calls.py.
+--
 -- Returns NULL if the letter has a stream, or is not a task of Celery, django.tasks or a remote source.
 CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination text) RETURNS uuid
 LANGUAGE sql STABLE AS $$
@@ -41,23 +44,25 @@ LANGUAGE sql STABLE AS $$
                 -- Calls that are scheduled for different times must neither replace nor wait for each other.
                 || concat(date_part('epoch', deadletters_get_eta(
                        p_letter.dead_letter_id, p_letter.metadata, p_letter.origin, p_letter.envelope, now())))
+           -- A django.tasks task. 2147483647, the largest integer, reads the whole payload.
            WHEN p_letter.source_table = 'wh_inbox' AND p_letter.metadata -> 'headers' ? 'task-backend' THEN
                 ROW(p_letter.message_type, p_letter.metadata #> '{headers,task-queue}', sha256(p_letter.envelope_raw))::text
                 || nullif(deadletters_json_start(p_letter.envelope -> 'event_data', 2147483647), '')
            END)::uuid
 $$;
 
--- Returns the reason parameters for a letter that someone else has recovered: {"user": name}.
+-- Returns {"user": name} for whoever last sent a letter's recovery, or NULL if nobody has. This is the reason_params of
+-- an item that is skipped because someone else has recovered its letter.
 CREATE FUNCTION deadletters_recovered_by(p_letter uuid) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_build_object('user', o.recovery_actor) FROM deadletters_occurrences o
      WHERE o.dead_letter_id = p_letter AND o.recovery_actor IS NOT NULL
      ORDER BY o.number DESC LIMIT 1
 $$;
 
--- Locks the failure groups of these items, so that a new hold on one of the groups waits for this transaction.
+-- Locks the failure groups of the items' letters, so that a new hold on one of those groups waits for this transaction.
 --
--- Returns false, without waiting, if another transaction has locked a group FOR UPDATE, as it does to save a hold.
--- KEY SHARE conflicts only with FOR UPDATE, so the groups' counts can still change.
+-- Returns true if it has locked them all. Returns false, without waiting, if another transaction has locked a group FOR
+-- UPDATE, as it does to save a hold. KEY SHARE conflicts only with FOR UPDATE, so the groups' counts can still change.
 CREATE FUNCTION deadletters_lock_item_groups(p_items uuid[]) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_groups uuid[] := ARRAY(
@@ -74,9 +79,13 @@ BEGIN
         SELECT g.group_id FROM deadletters_failure_groups g WHERE g.group_id = ANY (v_groups) FOR KEY SHARE SKIP LOCKED));
 END $$;
 
--- Skips items. p_skipped: array of {item_id, outcome, error_code}. Locks: the items.
+-- Marks waiting items as skipped. Locks: the items.
 --
--- v_items and IS TRUE make the UPDATE look up the items by key, instead of scanning a partial index of all waiting items.
+-- p_skipped: array of {item_id, outcome, error_code}, as deadletters_recover_batch returns them. The outcome becomes
+--     the item's reason.
+--
+-- v_items and IS TRUE make the UPDATE look up the items by key, instead of scanning a partial index of all waiting
+-- items.
 CREATE FUNCTION deadletters_skip_items(p_skipped jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_items uuid[] := ARRAY(SELECT s.item_id FROM jsonb_to_recordset(p_skipped) AS s(item_id uuid));
@@ -91,7 +100,8 @@ BEGIN
        AND (i.state = 'waiting') IS TRUE;  -- A late receipt may have ended the item.
 END $$;
 
--- Skips those of a run's next p_limit waiting items that would be rejected if they were sent now. Returns their number.
+-- Checks the next p_limit waiting items of the run p_run, and skips the items whose letters may not be sent. Returns
+-- the number of items skipped. See deadletters_get_rejection for the rules and for p_include_held.
 --
 -- Locks: items. The caller has locked the run.
 CREATE FUNCTION deadletters_skip_rejected_items(
@@ -165,7 +175,8 @@ END $$;
 --
 -- Returns the number of items updated. Locks: the items.
 --
--- "= ANY" and IS TRUE make the UPDATE look up the items by letter, instead of scanning a partial index of all sent items.
+-- "= ANY" and IS TRUE make the UPDATE look up the items by letter, instead of scanning a partial index of all sent
+-- items.
 CREATE FUNCTION deadletters_settle_delayed(p_letters uuid[]) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_count integer;

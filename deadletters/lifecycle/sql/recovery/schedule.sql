@@ -1,4 +1,5 @@
--- Select letters for automatic recovery.
+-- Find and lock the letters that the scheduler (recovery/scheduler.py) has to act on: those whose next_recovery_at has
+-- passed, and those that were waiting for a handler that now exists.
 --
 -- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
@@ -30,7 +31,8 @@ CREATE FUNCTION deadletters_lock_newly_handled(
     WITH workers AS (
         SELECT metadata, last_heartbeat_at FROM wh_service_instances WHERE last_heartbeat_at > p_now - p_worker_timeout
     ), handlers AS MATERIALIZED (
-        -- The types that live workers handle. MATERIALIZED computes this list once, apart from the join with the letters.
+        -- The types that live workers handle. MATERIALIZED computes this list once, apart from the join with the
+        -- letters.
         SELECT h.perspective, h.type #>> '{}' AS type, max(w.last_heartbeat_at) AS reported_at
           FROM workers w
          CROSS JOIN LATERAL (

@@ -1,4 +1,15 @@
--- End recoveries that are blocked, overdue, unclaimed or lost. Locked rows are left for the next call.
+-- End the recoveries that cannot finish by themselves. Each case has its own function:
+--
+--     deadletters_withdraw_blocked_items  The message is stuck behind another letter of its stream.
+--     deadletters_sweep_cancelled         The recovery was cancelled while a drainer had its message.
+--     deadletters_end_overdue_items       A run's deadline for the outcome has passed.
+--     deadletters_end_wait                An operator has told a run to stop waiting.
+--     deadletters_time_out_unclaimed      No drainer has taken the message.
+--     deadletters_hold_lost_letters       The message has disappeared from its queue.
+--     deadletters_time_out_receipts       The consumer has not confirmed the message with a receipt.
+--
+-- They skip locked rows, and leave them for the next call. An *item* is a letter's row in a run, and an *occurrence* is
+-- one failure of a letter. To *withdraw* a recovery is to remove its message from the queue; see withdraw.sql.
 
 -- Cancels up to p_limit sent items that wait behind an unresolved letter, usually one that has just failed again.
 -- The items are skipped, and the recovery does not count against their letters.
@@ -31,7 +42,8 @@ BEGIN
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'stream_blocked'));
 END $$;
 
--- Withdraws up to p_limit cancelled recoveries whose messages a drainer has given back, and returns their number.
+-- Withdraws up to p_limit recoveries that were cancelled while a drainer had their message, and whose message is idle
+-- again. Returns their number.
 --
 -- Locks: letters, streams, messages, then occurrences and items.
 CREATE FUNCTION deadletters_sweep_cancelled(p_limit integer) RETURNS integer LANGUAGE sql AS $$
@@ -42,7 +54,9 @@ CREATE FUNCTION deadletters_sweep_cancelled(p_limit integer) RETURNS integer LAN
          LIMIT p_limit FOR UPDATE SKIP LOCKED)))
 $$;
 
--- Records a timeout on the latest occurrence and the sent item of each locked letter.
+-- Records a timeout on the latest occurrence and the sent item of each letter. p_reason becomes the item's reason.
+--
+-- Locks: occurrences, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_timeouts(p_letters uuid[], p_reason text, p_now timestamptz) RETURNS void
 LANGUAGE sql AS $$
     UPDATE deadletters_occurrences SET outcome = 'timed_out', recovery_ended_at = p_now
@@ -51,7 +65,9 @@ LANGUAGE sql AS $$
      WHERE dead_letter_id = ANY (p_letters) AND state = 'sent';
 $$;
 
--- Skips the unsent items that follow these letters' sent items in their runs and streams. Locks: items.
+-- Skips the waiting items that are in the same run and stream as a sent item of p_letters, which is about to time out.
+--
+-- Locks: items.
 CREATE FUNCTION deadletters_skip_successors(p_letters uuid[], p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE deadletters_recovery_items i SET state = 'skipped', ended_at = p_now, reason = 'predecessor_timed_out'
@@ -98,11 +114,15 @@ BEGIN
     RETURN cardinality(v_letters);
 END $$;
 
--- Ends the recovery of locked letters that have no queued message. They are held for an operator, or given up if
--- an operator asked for that. Returns their number.
+-- Times out the recoveries of letters that have no queued message. The letters are held for an operator, or given up if
+-- an operator asked for that.
+--
+-- p_reason: the reason to store on their items.
+-- Returns the number of letters. Locks: tokens, streams, then occurrences and items. The caller has locked the letters.
 CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
 RETURNS integer LANGUAGE sql AS $$
-    -- A drainer may have been killed after it had handed the message to a connector.
+    -- Treat the message of an imported letter as sent, because a drainer may have crashed after handing it to a
+    -- connector.
     UPDATE deadletters_recovery_tokens SET sent_at = p_now
      WHERE id = ANY (ARRAY(
            SELECT t.id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle + 1) t
@@ -139,9 +159,11 @@ BEGIN
     RETURN cardinality(v_letters);
 END $$;
 
--- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer. The message is
--- removed from its queue. If it is certainly unsent, its letter returns to its policy, and has used one of its
--- sends. Any other letter is held. In a run, p_timeout starts when the item times out.
+-- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer, and removes those
+-- messages from their queues. In a run, p_timeout starts when the item times out.
+--
+-- If the message was certainly never sent, the letter returns to its policy, but the recovery still counts against the
+-- policy's limit. Any other letter is held.
 --
 -- Returns the number of letters. Locks: letters, streams, messages, then occurrences.
 CREATE FUNCTION deadletters_time_out_unclaimed(

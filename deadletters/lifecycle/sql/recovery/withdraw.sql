@@ -1,8 +1,17 @@
--- Cancel recoveries whose messages are still in their queues. The caller of each function has locked the letters.
-
--- Returns a letter's requeued message, from whichever queue has it.
+-- Cancel recoveries whose messages are still in their queues. Start reading at deadletters_withdraw_unsent.
 --
--- is_idle: no drainer or worker has the message, and none has lost it. One that was lost may yet be handled.
+-- Two lifecycle events are involved. 'cancel' only marks a letter whose recovery is no longer wanted. 'withdraw'
+-- follows once the message has been removed from its queue, and makes the letter open or held again.
+--
+-- An *item* is a letter's row in a run, an *occurrence* is one failure of a letter, and a *token* records a recovery
+-- that goes to another system. Functions that change letters expect the caller to have locked them, unless their
+-- comment lists the letters among their own locks.
+
+-- Returns the queued message of a letter's recovery, from whichever queue has it, or no row. Takes no locks.
+--
+-- attempts: the attempts that count towards the message's limit.
+-- is_idle: no drainer or worker has the message, and none has crashed or lost its lease while it had the message. Such
+--     a worker might still handle it.
 CREATE FUNCTION deadletters_queued_message(p_letter uuid)
 RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_queued_message_wh_inbox(p_letter)
@@ -12,7 +21,8 @@ RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error
     SELECT * FROM deadletters_queued_message_wh_perspective_events(p_letter)
 $$;
 
--- Returns those of the recovering letters whose message certainly does nothing more once it is deleted.
+-- Returns the ids of the recovering letters in p_letters whose recovery can safely be cancelled: the message is idle in
+-- its queue, and there is no sign that it has reached another system. Takes no locks.
 CREATE FUNCTION deadletters_find_unsent(p_letters uuid[]) RETURNS uuid[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN ARRAY(
@@ -25,18 +35,20 @@ BEGIN
 END $$;
 
 -- Deletes the unleased messages of letters from all queues, and returns the ids of those letters.
+-- Locks: streams, then messages, skipping locked ones.
 CREATE FUNCTION deadletters_delete_messages(p_letters uuid[], p_now timestamptz) RETURNS uuid[] LANGUAGE sql STRICT AS $$
     SELECT deadletters_delete_messages_wh_inbox(p_letters, p_now) || deadletters_delete_messages_wh_outbox(p_letters, p_now)
            || deadletters_delete_messages_wh_perspective_events(p_letters, p_now)
 $$;
 
--- Withdraws the recoveries of deadletters_find_unsent, and returns the ids of their letters.
+-- Withdraws the recoveries of p_letters that deadletters_find_unsent accepts, and returns the ids of those letters.
 --
--- Each letter gets back its hold, its send and its build retry. A message that was waiting
--- between two attempts has used those, and stays in the letter's history.
+-- Each letter returns to any hold that it had. If its message was never attempted, the recovery is also *refunded*: it
+-- no longer counts against the policy's limit, or as the letter's retry on a build. If the message was waiting between
+-- two attempts, the recovery still counts, and stays in the letter's history.
 --
--- p_reason: the reason with which their run items are skipped.
--- p_refunds_all: a message that has had an attempt also gets back its send and its build retry.
+-- p_reason: the reason with which the letters' items are skipped.
+-- p_refunds_all: also refund the recoveries whose message has had an attempt.
 -- Locks: streams, messages, then occurrences and items.
 CREATE FUNCTION deadletters_withdraw_unsent(
     p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'changed', p_refunds_all boolean DEFAULT false
@@ -50,6 +62,7 @@ BEGIN
     IF cardinality(v_letters) = 0 THEN
         RETURN v_letters;
     END IF;
+    -- 1. Delete the messages, and divide their letters into those that have had an attempt and those that have not.
     v_tried := ARRAY(SELECT id FROM unnest(v_letters) AS id
                       WHERE (SELECT max(m.attempts) FROM deadletters_queued_message(id) m) > 0);
     v_letters := deadletters_delete_messages(v_letters, p_now);
@@ -57,6 +70,7 @@ BEGIN
     v_tried := ARRAY(SELECT unnest(v_letters) INTERSECT SELECT unnest(v_tried));
     v_items := ARRAY(SELECT l.current_item_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters));
 
+    -- 2. Refund the recoveries.
     UPDATE wh_dead_letters l
        SET recoveries_total = greatest(l.recoveries_total - (l.dead_letter_id = ANY (v_untried))::integer, 0), current_item_id = NULL,
            recovery_attempts = greatest(l.recovery_attempts - (
@@ -68,7 +82,9 @@ BEGIN
      WHERE l.dead_letter_id = ANY (CASE WHEN p_refunds_all THEN v_letters ELSE v_untried END);
     UPDATE wh_dead_letters l SET cycle = l.cycle + 1 WHERE l.dead_letter_id = ANY (v_tried);
 
-    -- An occurrence that has had an earlier recovery keeps the record of one, for a late outcome.
+    -- 3. Erase a recovery that was never attempted from its occurrence. If the same occurrence has had an earlier
+    --    recovery, keep the record, because a late outcome may still arrive for it. Any record that remains is marked
+    --    as withdrawn.
     UPDATE deadletters_occurrences o SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL,
                                          outcome = NULL, recovery_ended_at = NULL
      WHERE o.id = ANY (deadletters_latest_occurrences(v_untried))
@@ -85,10 +101,10 @@ BEGIN
     RETURN v_letters;
 END $$;
 
--- Withdraws those of the recoveries that have been cancelled, and returns the ids of their letters.
+-- Withdraws the recoveries of p_letters that are marked as cancelled, and returns the ids of those letters.
 --
--- A cancellation that comes too late still applies if the message returns to its queue, for example because a worker
--- could not publish it. Locks: as deadletters_withdraw_unsent.
+-- A recovery that was cancelled too late can still be withdrawn if its message returns to the queue, for example
+-- because a worker could not publish it. Locks: as deadletters_withdraw_unsent.
 CREATE FUNCTION deadletters_withdraw_cancelled(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
 RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -97,9 +113,10 @@ BEGIN
     ), p_now, 'withdrawn');
 END $$;
 
--- Returns the letters that automation has queued and no longer wants to send. Takes no locks.
+-- Returns the ids of the letters whose automatic recovery is queued, but should no longer be sent. That is the case if
+-- deadletters_is_still_wanted says so, or if an earlier letter of the same stream is open or held. Takes no locks.
 --
--- p_is_enabled: the recovery schedule is enabled. Otherwise none is wanted.
+-- p_is_enabled: the recovery schedule is enabled. If it is not, no automatic recovery is wanted.
 CREATE FUNCTION deadletters_find_unwanted(p_is_enabled boolean, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS uuid[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -113,15 +130,17 @@ BEGIN
                    ON r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count LIMIT 1) sender
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL AND l.last_event <> 'cancel'
+           -- Check only the recoveries that a policy or a deploy has sent.
            AND CASE WHEN sender.is_recovery_counted OR sender.kind = 'build_retry'
                     THEN NOT (p_is_enabled AND deadletters_is_still_wanted(l.dead_letter_id, sender.generation, sender.scope, p_now))
                          OR l.stream_id IS NOT NULL AND deadletters_get_earlier_letter(l.dead_letter_id) IS NOT NULL END);
 END $$;
 
--- Makes the items of withdrawn recoveries wait again. Locks: the items.
+-- Returns the items of withdrawn recoveries to the state 'waiting', so that their runs send them again. Locks: the
+-- items.
 CREATE FUNCTION deadletters_reset_items(p_items uuid[]) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
-    -- sent_at tells a run with a patch that it has edited the letter.
+    -- sent_at is not cleared. It tells a run that patches payloads that it has already edited this letter.
     UPDATE deadletters_recovery_items i
        SET (cycle, row_version, sent_at) = (
                SELECT l.cycle, l.row_version, l.last_recovery_at FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id),
@@ -131,8 +150,8 @@ END $$;
 
 -- Withdraws the queued recoveries of a run that must not send for a while, and makes their items wait again.
 --
--- Returns the ids of their letters. Locks: letters in id order, streams, messages, then occurrences and items. The caller
--- has locked the run.
+-- Returns the ids of their letters. Locks: letters in id order, streams, messages, then occurrences and items. The
+-- caller has locked the run.
 CREATE FUNCTION deadletters_withdraw_items(p_run uuid, p_now timestamptz DEFAULT clock_timestamp()) RETURNS uuid[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -151,15 +170,18 @@ BEGIN
     RETURN v_letters;
 END $$;
 
--- Withdraws those of the letters' recoveries that are paused and still queued, at no cost to their limits. Returns a row
--- for each.
+-- Withdraws and refunds the recoveries of p_letters that are still queued although recovery is paused for their source.
 --
--- A run cannot repeat an operator's Stop or a handler's Delay, so the letter of such a message is held for an operator.
+-- If an operator has stopped the message, or its handler has delayed it, the letter is held for an operator. A run
+-- would send it at once, which would undo that stop or delay.
 --
--- is_waiting: its run or its policy sends it after the pause.
--- needs_run: an operator sent it, and no run has it now. Either none sent it, or the run is ending, or the send has used up a
---     "Retry now". It is false if the operator chose how the arguments are bound, because a new run would not repeat that choice.
--- actor, is_due: who sent it, and whether that ended any wait for its ETA.
+-- Returns one row for each withdrawn letter, which says how to resume it after the pause:
+--     is_waiting: the letter's run or policy will send it again.
+--     needs_run: an operator sent the letter, and no existing run will send it again, so it needs a new run. This is
+--         false if the operator chose to pass the arguments by name or by position, because a new run would not repeat
+--         that choice.
+--     actor: who sent the recovery.
+--     is_due: the recovery had an ETA, which has passed or which an operator has overridden.
 -- Locks: letters, skipping locked ones, then as deadletters_withdraw_unsent.
 CREATE FUNCTION deadletters_withdraw_paused(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (dead_letter_id uuid, source text, is_waiting boolean, needs_run boolean, actor text, is_due boolean)
@@ -176,6 +198,8 @@ BEGIN
     IF cardinality(v_letters) = 0 THEN
         RETURN;
     END IF;
+    -- 1. Note how each recovery was sent, because withdrawing it erases that. item_id is set only if the item's run can
+    --    wait for the end of the pause.
     SELECT jsonb_agg(s) INTO v_sends FROM (
         SELECT l.dead_letter_id, l.source_table AS source, (t.due_at <= p_now) IS TRUE AS is_due, m.is_postponed,
                CASE WHEN i.can_wait AND NOT m.is_postponed THEN i.item_id END AS item_id,
@@ -184,6 +208,7 @@ BEGIN
                coalesce(deadletters_recovered_by(l.dead_letter_id) ->> 'user', '') AS actor
           FROM wh_dead_letters l
          CROSS JOIN LATERAL (
+               -- The message was stopped by an operator, or delayed by its handler.
                SELECT (m.scheduled_for >= {{stopped_until}} OR m.scheduled_for > p_now AND m.attempts > 0 AND m.error IS NULL)
                       IS TRUE AS is_postponed
                  FROM deadletters_queued_message(l.dead_letter_id) m LIMIT 1) m
@@ -198,6 +223,7 @@ BEGIN
                 WHERE i.item_id = l.current_item_id LIMIT 1) i ON true
          WHERE l.dead_letter_id = ANY (v_letters)) s;
 
+    -- 2. Withdraw the recoveries, make their items wait again, and hold the letters of postponed messages.
     v_letters := deadletters_withdraw_unsent(v_letters, p_now, 'withdrawn', p_refunds_all => true);
     PERFORM deadletters_reset_items(ARRAY(
         SELECT s.item_id FROM jsonb_to_recordset(v_sends) AS s(dead_letter_id uuid, item_id uuid)

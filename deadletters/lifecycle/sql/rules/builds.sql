@@ -1,16 +1,24 @@
--- Which builds concern which letters. A group can have letters from several sources, and two sources can both call a
--- build "1.2". In deadletters_generations, the source '' stands for this project's own workers.
+-- Answer questions about builds (deployed versions of a service): whether a build has been deployed or replaced, and
+-- whether it includes the fix for a group.
+--
+-- The table deadletters_generations has one row for each source, service and build name. Its source '' stands for this
+-- project's own workers. A name alone is ambiguous, because two sources can both call a build "1.2". The names '' and
+-- 'unversioned' mean that the build is unknown.
+--
+-- These functions take no locks.
 
--- Returns when a source's oldest worker was first seen, or NULL if it has none. This is asked for each letter, and reads
--- one index entry. EXISTS would scan the table for a source without workers if another has most of them. Takes no locks.
+-- Returns when a source's oldest worker was first seen, or NULL if the source has no workers.
+--
+-- Callers use this instead of EXISTS because it reads only one index entry. For a source without workers, EXISTS would
+-- scan the whole table if another source has most of the rows.
 CREATE FUNCTION deadletters_workers_since(p_source text) RETURNS timestamptz
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
     RETURN (SELECT w.first_seen_at FROM deadletters_source_workers w WHERE w.source = p_source ORDER BY 1 LIMIT 1);
 END $$;
 
--- Returns true if a source's letters are handled by this project's builds. That is so unless the source has workers of
--- its own, or its latest build is one that this project never had. Takes no locks.
+-- Returns true if this project's builds handle a source's letters. That is the case unless the source is another
+-- service, has workers of its own, or has a latest build that this project never had.
 CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)
        AND deadletters_workers_since(p_source) IS NULL
@@ -18,8 +26,10 @@ CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGU
               FROM deadletters_generations b WHERE b.source = p_source ORDER BY b.last_seen_at DESC LIMIT 1) IS NOT FALSE
 $$;
 
--- Returns true if a build has been deployed where a source's letters are handled. A connector followed the project
--- before it had workers, so the project's builds of that time count too. See Generation.deployed_at. Takes no locks.
+-- Returns true if p_build has been deployed on the workers that handle p_source's letters. See Generation.deployed_at.
+--
+-- A build of this project counts if the source follows the project (see above). It also counts if it was first seen
+-- before a connector got workers of its own, because the connector followed the project until then.
 CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM deadletters_generations b
                     WHERE b.build = p_build AND b.deployed_at IS NOT NULL
@@ -29,7 +39,8 @@ CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS bo
                               AND b.first_seen_at < deadletters_workers_since(p_source))))
 $$;
 
--- Returns true if each service that has run a build has since run another deployed one, which may be older. Takes no locks.
+-- Returns true if every service of p_source that ran p_build has since run another deployed build. A rollback to an
+-- older build counts too.
 CREATE FUNCTION deadletters_is_replaced(p_build text, p_source text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT bool_and(EXISTS (SELECT FROM deadletters_generations o
                              WHERE o.source = b.source AND o.service = b.service AND o.last_seen_at > b.last_seen_at
@@ -45,9 +56,10 @@ RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT (p_first_dead_lettered_at < p_now - p_max_age_days * interval '24 hours') IS TRUE
 $$;
 
--- Returns true if a source's build p_build is p_fix, or was first seen after p_fix in the same service.
+-- Returns true if the build p_build of p_source includes the fix that was made in the build p_fix. It does if it is
+-- p_fix itself, or if p_fix has been deployed and p_build was first seen after p_fix in the same service.
 --
--- A build of this project can fail before it has been registered, and is then the newest. Takes no locks.
+-- A build of this project can fail before it has been registered. A build without a row therefore counts as the newest.
 CREATE FUNCTION deadletters_includes_fix(p_source text, p_build text, p_fix text) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT p_build = p_fix OR p_build NOT IN ('', 'unversioned') AND deadletters_has_deployed(p_source, p_fix) AND (
@@ -60,13 +72,16 @@ LANGUAGE sql STABLE AS $$
                 OR b.source = '' AND NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)))
 $$;
 
--- A group is resolved in a build by name only. Returns true if that name can mean a build of p_source.
+-- Returns true if p_build, the name of the build that is meant to fix the group p_group, can refer to a build of
+-- p_source.
 --
--- It cannot if only other sources have failed on a build before it, because the fix is then about them. In a
--- group with too many letters to tell, returns true. Takes no locks.
+-- An operator gives only the name, and a group can have letters from several sources. If all of the failures before the
+-- fix came from other sources, the fix is about those sources, and the result is false. The result is true for a group
+-- of 10,000 letters or more, which is too large to check.
 CREATE FUNCTION deadletters_build_concerns_source(p_group uuid, p_build text, p_source text) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
+    -- The group has no letters of other sources.
     IF NOT EXISTS (SELECT FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)
                     WHERE f.group_id = p_group AND c.source_table <> p_source AND c.n > 0) THEN
         RETURN true;
@@ -83,6 +98,8 @@ BEGIN
                                  WHERE o.dead_letter_id = l.dead_letter_id)) AS build
               FROM letters l
         )
+        -- Of the builds that failed without the fix, does one belong to p_source? With no such builds, bool_or is NULL,
+        -- which counts as true.
         SELECT (SELECT count(*) FROM letters) = 10000
                OR bool_or(b.source_table = p_source OR b.is_native AND deadletters_follows_project(p_source)) IS NOT FALSE
           FROM builds b WHERE NOT deadletters_includes_fix(b.source_table, b.build, p_build));

@@ -1,48 +1,55 @@
--- Decide whether a letter may be sent now and, if not, why it waits and what ends the wait. Every feature that needs the
--- answer calls deadletters_decide, so that no two features disagree. Its steps are the functions that follow it:
+-- Decide whether a letter may be sent now and, if not, why it waits and what ends the wait. Every feature that needs
+-- the answer calls deadletters_decide, so that no two features disagree. Its steps are the functions that follow it:
 --
 --     1. Read the letter.                4. Choose when the scheduler checks the letter next.
 --     2. Compute its schedule.           5. Replace the decision if recovery is paused.
 --     3. Choose the decision.            6. Explain the decision, or list the changes to save.
 --
--- A *run* sends a set of letters. The due letters of one group and source share a *policy's run*. While its *gate* is
--- closed, that run sends only one test letter (a *canary*) a minute. A letter *joins the gate* when the scheduler adds it to
--- that run. See recovery/__init__.py.
+-- Terms (deadletters/recovery/__init__.py has more):
+--   - The *scheduler* is the periodic job that finds the open letters whose next_recovery_at has passed.
+--   - A *run* sends a set of letters. The due letters of one group and source share a *policy's run*.
+--   - The *gate* of a policy's run keeps its letters waiting until their error has cleared. While the gate is closed,
+--     the run sends only one test letter (a *canary*) a minute.
+--   - A letter *joins the gate* when the scheduler adds it to its policy's run. The column due_since records that time.
+--   - MAX_WAIT (lifecycle/rules.py) is one day. A letter that still waits that long after due_since is held.
 --
--- For example, with a first delay of 5 minutes, an error that never clears, and MAX_WAIT (rules.py) of one day:
+-- The column next_recovery_at always says when the scheduler checks the letter next, and NULL means never. Step 4
+-- computes the time, which has one of three meanings:
+--
+--     A. The due time. The letter waits for the end of its delay, or for its task's ETA (the time for which the sender
+--        scheduled the task). At that time, the scheduler adds the letter to its policy's run.
+--     B. The gate deadline, which is exactly due_since + MAX_WAIT. The letter is already due and has joined the gate,
+--        so the run may send it at any moment. If the letter still waits at the deadline, the scheduler holds it.
+--     C. A time to look again. The letter waits for something else:
+--          - for an operator's or a deploy's run, which may skip it: in 10 minutes or more
+--          - for the run that the scheduler has started for "Retry now": in 10 minutes (set by recovery/scheduler.py)
+--          - for a warning to time out: at that timeout, or at the due time if that is later
+--          - for its group to be created, or for a busy run: in 30 seconds (set by recovery/scheduler.py)
+--
+-- next_recovery_at is NULL while the letter waits for an operator, or for a worker that has its handler. Once there is
+-- such a worker, recovery/missing_handlers.py sets it to the current time.
+--
+-- No column stores the meaning, so step 2 infers it. A time that equals due_since + MAX_WAIT is B, and the letter is
+-- due. Any other time is read as A: "do not send before". That is harmless for C, where it only postpones a send until
+-- the scheduler's next check.
+--
+-- For example, with a first delay of 5 minutes and an error that never clears:
 --
 --     Time       Event                               Decision     due_since   next_recovery_at
---     Mon 12:00  The message fails.                  'scheduled'  NULL        Mon 12:05, the end of the delay
---     Mon 12:05  The letter is due, joins the gate.  'scheduled'  Mon 12:05   Tue 12:05, the gate deadline
+--     Mon 12:00  The message fails.                  'scheduled'  NULL        Mon 12:05 (A, the due time)
+--     Mon 12:05  The letter is due, joins the gate.  'scheduled'  Mon 12:05   Tue 12:05 (B, the gate deadline)
 --     Tue 12:05  The scheduler holds the letter.     'exhausted'  Mon 12:05   NULL
 --
 -- If the run sends the letter in between and it fails again, the letter starts another delay, but keeps its due_since.
 --
--- next_recovery_at is when the scheduler next checks the letter, and NULL means never. Step 4 computes it from what the letter
--- waits for:
+-- The decision 'in_flight' means that the letter has a warning that its task may still run elsewhere (see
+-- warnings.sql). It is unrelated to a run's items that are "in flight", which have been sent and have no outcome yet.
 --
---     The letter waits for                     next_recovery_at                 Set by
---     the end of its delay, or its task's ETA  that time                        step 4
---     its policy's run, at the gate            the gate deadline                recovery/gate.py and step 4
---     another run, which may skip it           a poll in 10 minutes or more     step 4; recovery/scheduler.py for "Retry now"
---     a warning to time out                    that time, or a later due time   step 4
---     a handler                                NULL, then now once one exists   recovery/missing_handlers.py
---     a group or a busy run, although due      30 seconds after each check      recovery/scheduler.py
---     an operator                              NULL                             step 4
---
--- The letter has no other column for its due time, so step 2 reads the saved value back as "do not send before". Every time in
--- the table suits that purpose: at worst, a letter is sent when its poll comes round instead of a few minutes earlier. The one
--- exception is the gate deadline, which deadletters_has_joined_gate recognises.
---
--- The decision 'in_flight' means that a warning of the class 'wait' applies, because the task may still run elsewhere. It
--- is unrelated to a run's items that are "in flight", which have been sent and have no outcome yet.
---
--- Only deadletters_apply_policies takes locks. "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not
--- choose while statistics are out of date.
+-- Only deadletters_apply_policies takes locks. docs/sql.md explains the placeholders and the planner workarounds.
 
--- The next four views have no rows. They declare the types of the steps' arguments, because every view is also a row type,
--- and queues/setup/definitions.py does not install CREATE TYPE. They read no table, so they cannot block a migration.
--- Queries fill these types by position, so keep their columns in the same order.
+-- The next four views have no rows. They declare the types of the steps' arguments, because every view is also a row
+-- type, and queues/setup/definitions.py does not install CREATE TYPE. They read no table, so they cannot block a
+-- migration. Queries fill these types by position, so keep their columns in the same order.
 
 -- A letter with its restriction, policy and pause. See deadletters_read_letter.
 CREATE VIEW deadletters_step_letter AS
@@ -90,7 +97,8 @@ SELECT NULL::uuid AS id,
        NULL::timestamptz AS resumed_at
  WHERE false;
 
--- The run that will send the letter, unless that is a policy's run; else all NULL. See deadletters_get_waiting_run.
+-- The operator's or deploy's run that will send the letter. All columns are NULL if there is no such run. See
+-- deadletters_get_waiting_run in letter_runs.sql.
 CREATE VIEW deadletters_step_run AS
 SELECT NULL::uuid AS run_id,
        NULL::timestamptz AS starts_at,
@@ -120,15 +128,23 @@ SELECT NULL::timestamptz AS due_at,               -- NULL if the policy would no
        NULL::boolean AS is_unscheduled            -- The letter has no next_recovery_at, so the scheduler will not find it.
  WHERE false;
 
--- Decides what happens to each letter next, without changing it. LetterDecision (policies/decisions.py) describes the
--- results. A recovered or unconfirmed letter does not wait, and its decision is NULL.
+-- Decides what happens to each letter next, without changing the letter.
 --
+-- p_letters: the ids of the letters.
 -- p_reschedule: compute the end of the delay again, instead of trusting the letter's next_recovery_at.
--- p_policies: for a simulation; see policies.sql. A simulation does not wait for a letter to be grouped.
+-- p_policies: policies to simulate instead of the stored ones, or NULL. See policies.sql. A simulation does not wait
+--     for a letter to be grouped.
 -- p_is_enabled: the recovery schedule is enabled.
--- p_is_saving: return the changes for deadletters_apply_policies instead of the explanation. This also affects one decision:
---     a letter that has a policy but no next_recovery_at is about to get a time, so it is not 'manual'. See is_unscheduled.
+-- p_is_saving: return `changes` instead of `explanation`. The caller will save a next_recovery_at, so a letter that has
+--     a policy but lacks that time does not get the decision 'manual'. See is_unscheduled.
 -- p_max_age_days: see deadletters_is_too_old. It affects only the explanation.
+--
+-- Returns one row for each letter that exists:
+--     decision: a Decision (models/decisions.py), or NULL for a recovered or unconfirmed letter, which does not wait.
+--     run_id, may_send: the run that will send the letter, if any, and whether it may do so when the letter's turn
+--         comes.
+--     next_recovery_at: the result of step 4.
+--     explanation, changes: the results of steps 6a and 6b.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL,
     p_is_enabled boolean DEFAULT true, p_is_saving boolean DEFAULT false, p_max_age_days integer DEFAULT NULL
@@ -181,7 +197,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- Step 1: returns all that the later steps know about a letter, or no row if the letter does not exist.
+-- Step 1: returns everything that the later steps need to know about a letter, or no row if the letter does not exist.
 CREATE FUNCTION deadletters_read_letter(p_letter uuid, p_now timestamptz, p_policies jsonb)
 RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
     SELECT p_letter, l.source_table, l.recovery_status, l.operator_disposition, l.held_by_group, l.hold_reason,
@@ -218,14 +234,13 @@ RETURNS SETOF deadletters_step_letter LANGUAGE sql STABLE AS $$
      CROSS JOIN LATERAL deadletters_get_recovery_pause(l.source_table) pause
 $$;
 
--- Returns the next_recovery_at of a letter that has joined a gate. The policy's run sends the letter, so the scheduler
--- only has to hold it if it still waits MAX_WAIT after it fell due.
+-- Returns the next_recovery_at of a letter that has joined a gate (meaning B at the top of this file).
 CREATE FUNCTION deadletters_get_gate_deadline(p_due_since timestamptz) RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT p_due_since + {{max_wait}}
 $$;
 
--- Returns true if a letter has joined a gate, and NULL if either of its two times is NULL. The letter has no flag for this.
--- It has joined if its next_recovery_at is exactly the gate deadline.
+-- Returns true if a letter has joined a gate, or NULL if either argument is NULL. The letter has no flag for this, so
+-- the function tests whether its next_recovery_at is exactly the gate deadline.
 CREATE FUNCTION deadletters_has_joined_gate(p_next_recovery_at timestamptz, p_due_since timestamptz) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT p_next_recovery_at = deadletters_get_gate_deadline(p_due_since)
@@ -261,11 +276,13 @@ BEGIN
         -- The caller does not trust the saved time, or there is none.
         WHEN p_reschedule OR v_saved_check IS NULL
             THEN deadletters_get_due_at(p_letter.id, p_letter.delay_starts_at, p_letter.first_delay_seconds, v_doublings)
-        -- The saved time is the gate deadline, so the delay has ended. due_since stands in for its end.
+        -- Meaning B: the saved time is the gate deadline, so the delay has already ended. Use due_since as its end.
         WHEN deadletters_has_joined_gate(v_saved_check, p_letter.due_since) THEN p_letter.due_since
-        -- The scheduler does not find the letter before any other saved time, so the letter is not due before then either.
+        -- Meaning A or C: the scheduler does not find the letter before the saved time, so the letter is not due until
+        -- then.
         ELSE v_saved_check END;
-    -- The second is the end of the first delay, if a policy has just changed. The saved time may be too early for that policy.
+    -- The second is the end of the first delay, if a policy has just changed. The saved time may be too early for that
+    -- policy.
     IF p_letter.is_automatic AND p_letter.is_policy_pending THEN
         v_first_delay_ends_at := p_letter.delay_starts_at + p_letter.first_delay_seconds * interval '1 second';
     END IF;
@@ -280,14 +297,15 @@ BEGIN
 
     v_schedule.sends_left := p_letter.max_recoveries - least(p_letter.recovery_attempts, p_letter.max_recoveries);
 
-    -- MAX_WAIT counts from due_since. It cannot run out during a pause, and starts again after a pause or an interruption.
+    -- MAX_WAIT counts from due_since. It cannot run out during a pause, and starts again after a pause or an
+    -- interruption.
     v_deadline := greatest(p_letter.due_since, p_gate.interrupted_at, p_letter.resumed_at) + {{max_wait}};
     v_is_paused := (p_gate.is_paused IS TRUE) OR p_letter.is_paused;
     v_schedule.is_out_of_time := p_letter.due_since IS NOT NULL AND NOT v_is_paused
         AND greatest(v_schedule.due_at, p_now) >= v_deadline;
 
-    -- Another system can insert a letter without a time, and the scheduler never finds such a letter. Step 3c therefore calls
-    -- it 'manual', unless it is about to get a time.
+    -- Another system can insert a letter without a time, and the scheduler never finds such a letter. Step 3c therefore
+    -- calls it 'manual', unless it is about to get a time.
     v_will_get_time := p_is_saving      -- This call saves a time.
         OR p_reschedule                 -- The caller has asked for a new time.
         OR p_letter.is_policy_pending   -- The job that applies a changed policy will save a time.
@@ -305,10 +323,11 @@ BEGIN
         WHEN {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up' END;
 END $$;
 
--- Step 3a: returns the decision for a letter that an operator or a deploy has put into a run. A deploy's run also waits while
--- the recovery schedule is disabled, and for the earlier letters of a stream.
+-- Step 3a: returns the decision for a letter that an operator or a deploy has put into a run. A deploy's run also waits
+-- while the recovery schedule is disabled, and for the earlier letters of a stream.
 --
--- Steps 3a to 3c return NULL to leave the decision to the next step. Decision (models/decisions.py) describes the values.
+-- Steps 3a to 3c return NULL to leave the decision to the next step. Decision (models/decisions.py) describes the
+-- values.
 CREATE FUNCTION deadletters_decide_by_run(
     p_letter deadletters_step_letter, p_run deadletters_step_run, p_is_enabled boolean
 ) RETURNS text LANGUAGE plpgsql STABLE AS $$
@@ -363,7 +382,8 @@ BEGIN
         WHEN p_schedule.is_unscheduled THEN 'manual' END;
 END $$;
 
--- Step 3d, for a letter that its policy will send: returns what has to happen first, or else 'scheduled'.
+-- Step 3d, for a letter that its policy will send: returns the obstacle that delays the send, or 'scheduled' if there
+-- is none.
 CREATE FUNCTION deadletters_decide_by_turn(
     p_letter deadletters_step_letter, p_gate deadletters_step_gate, p_schedule deadletters_step_schedule, p_is_enabled boolean
 ) RETURNS text LANGUAGE plpgsql STABLE AS $$
@@ -385,8 +405,8 @@ CREATE FUNCTION deadletters_depends_on_gate(p_decision text, p_is_due boolean) R
     SELECT p_decision IN ('stream_blocked', 'duplicate', 'run_paused') OR (p_decision = 'scheduled' AND p_is_due)
 $$;
 
--- Step 4: returns the new next_recovery_at: when the scheduler checks a letter next, or NULL for never. The first case that
--- applies wins. The table at the top of this file summarises them.
+-- Step 4: returns the new next_recovery_at, which is when the scheduler checks the letter next, or NULL for never. The
+-- first case that applies wins. A, B and C are the three meanings that the top of this file describes.
 CREATE FUNCTION deadletters_get_next_check(
     p_letter deadletters_step_letter, p_run deadletters_step_run, p_gate deadletters_step_gate,
     p_schedule deadletters_step_schedule, p_decision text, p_now timestamptz, p_policies jsonb
@@ -407,50 +427,55 @@ BEGIN
         -- At the saved time, or else now: the scheduler has to find the letter in order to start its run.
         WHEN v_is_requested THEN coalesce(v_saved_check, p_now)
 
-        -- The letter is not grouped yet, or its error is not parsed, so it needs another check even if it has no due time.
-        -- A letter that awaits a handler must keep its NULL, because step 2 would take a time to mean that the handler exists.
+        -- The letter is not grouped yet, or its error is not parsed, so it needs another check even if it has no due
+        -- time. A letter that awaits a handler must keep its NULL, because step 2 would take a time to mean that the
+        -- handler exists.
         WHEN p_decision = 'awaits_group' AND NOT p_letter.awaits_handler THEN coalesce(v_due_at, v_saved_check, p_now)
 
         -- Never: the letter is manual or awaits a handler, and no operator has chosen "Retry now".
         WHEN v_due_at IS NULL AND p_letter.own_disposition <> {{Disposition.RETRY_NOW}} THEN NULL
 
-        -- In 10 minutes, or when the policy would send the letter if that is later: the letter is in an operator's or a
-        -- deploy's run. That run does not report skipping it, so the scheduler polls.
+        -- C: the letter is in an operator's or a deploy's run. That run does not report skipping the letter, so the
+        -- scheduler looks again in 10 minutes, or when the policy would send the letter if that is later.
         WHEN p_run.run_id IS NOT NULL
             THEN greatest(p_now + interval '10 minutes', CASE WHEN v_has_sends_left THEN v_due_at END)
 
-        -- After the letter's warnings have timed out, if its policy may then send it.
+        -- C: after the letter's warnings have timed out, if its policy may then send it.
         WHEN p_decision = 'in_flight' AND v_has_sends_left AND v_due_at IS NOT NULL
             THEN deadletters_get_time_after_warnings(p_letter.id, v_due_at, p_now, p_policies)
 
-        -- At the gate deadline: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT. If step 6b has
-        -- cleared due_since in the meantime, as a hold does, the letter is checked at once and joins again.
+        -- B: the letter has joined the gate, so the scheduler only has to enforce MAX_WAIT. If step 6b has cleared
+        -- due_since in the meantime, as it does for an operator's hold, the letter is checked at once and joins again.
         WHEN p_gate.has_letter AND p_schedule.is_due AND deadletters_depends_on_gate(p_decision, p_schedule.is_due)
             THEN coalesce(deadletters_get_gate_deadline(p_letter.due_since), v_due_at)
 
-        -- When due: the letter can then join the gate.
+        -- A: at the due time, when the letter can join the gate.
         WHEN p_decision IN ('scheduled', 'stream_blocked', 'duplicate', 'run_paused', 'awaits_group') THEN v_due_at
 
         -- Never, for any other decision, such as 'exhausted'.
         ELSE NULL END;
 
-    -- A constraint rejects later times, so one letter with a bad timestamp would otherwise fail every scan.
+    -- Cap the time, because a constraint rejects later times. One letter with a bad timestamp would otherwise fail
+    -- every scan.
     RETURN CASE WHEN v_check_at IS NOT NULL THEN least(v_check_at, '9998-12-31 00:00+00') END;
 END $$;
 
--- Returns when a letter is due once its warnings of the class 'wait' have timed out, or NULL if it then needs an operator.
+-- Returns when a letter is due once its warnings of the class 'wait' have timed out, or NULL if it then needs an
+-- operator.
 CREATE FUNCTION deadletters_get_time_after_warnings(p_letter uuid, p_due_at timestamptz, p_now timestamptz, p_policies jsonb)
 RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_ends_at timestamptz := (SELECT max(w.waits_until) FROM deadletters_get_warnings(p_letter, p_now) w);
 BEGIN
-    -- Ask what will restrict the letter at v_ends_at. If a warning or a linked task still does, no row is left, which gives NULL.
+    -- Ask what will restrict the letter at v_ends_at. If a warning or a linked task still does, no row is left, which
+    -- gives NULL.
     RETURN (SELECT greatest(v_ends_at, p_due_at) FROM deadletters_get_restriction(p_letter, v_ends_at, p_policies) later
              WHERE (later.restriction IN ('in_flight', 'has_warnings', 'linked_task')) IS NOT TRUE);
 END $$;
 
--- Step 5: while recovery is paused, a letter that would be sent without an operator gets the decision 'recovery_paused'.
--- It keeps its run and its time, and so carries on afterwards. Returns NULL for any other letter.
+-- Step 5: returns 'recovery_paused' if recovery is paused and the letter would otherwise be sent without an operator.
+-- Returns NULL for any other letter. The letter keeps its run and its next_recovery_at, so it continues after the
+-- pause.
 CREATE FUNCTION deadletters_decide_by_pause(p_letter deadletters_step_letter, p_decision text, p_next_check timestamptz)
 RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -459,7 +484,8 @@ BEGIN
                      OR (p_decision = 'in_flight' AND p_next_check IS NOT NULL)) THEN 'recovery_paused' END;
 END $$;
 
--- Step 6a, when reading: returns who ends the wait (a DecisionKind), when, and under which policy.
+-- Step 6a, when reading: returns a JSON object that says who ends the letter's wait (`kind`, a DecisionKind), when, and
+-- under which policy. LetterDecision (policies/decisions.py) describes the keys.
 --
 -- p_is_scheduled: the recovery schedule is enabled, and the scheduler will check the letter.
 CREATE FUNCTION deadletters_explain(
@@ -522,8 +548,8 @@ DECLARE
     v_is_exhausted boolean;
     v_status integer;
 BEGIN
-    -- 1. Copy the group's hold to an open, held or recovering letter, or update an existing copy. holding_group is NULL if no
-    --    group's hold applies. That removes the copy, and the letter gets its own disposition back.
+    -- 1. Copy the group's hold to an open, held or recovering letter, or update an existing copy. holding_group is NULL
+    --    if no group's hold applies. That removes the copy, and the letter gets its own disposition back.
     IF p_letter.is_waiting OR p_letter.recovery_status = {{RecoveryStatus.RECOVERING}} OR p_letter.held_by_group IS NOT NULL THEN
         v_held_by_group := p_letter.holding_group;
     END IF;
@@ -531,8 +557,8 @@ BEGIN
         v_disposition := {{Disposition.HOLD_INDEFINITELY}};
     END IF;
 
-    -- 2. Choose the hold reason. The system holds an exhausted letter. However, a letter that an operator has just released
-    --    or reopened stays open if it only lacks sends. Otherwise it would be held again at once.
+    -- 2. Choose the hold reason. The system holds an exhausted letter. However, a letter that an operator has just
+    --    released or reopened stays open if it only lacks sends. Otherwise it would be held again at once.
     v_is_exhausted := p_decision = 'exhausted' AND (p_schedule.is_out_of_time OR NOT p_letter.is_released_or_reopened);
     IF p_letter.hold_reason IS NOT NULL THEN  -- The system already holds the letter.
         v_hold_reason := p_letter.hold_reason;
@@ -563,7 +589,8 @@ BEGIN
         'hold_reason', v_hold_reason, 'held_by_group', v_held_by_group, 'next_recovery_at', p_next_check, 'due_since', v_due_since);
 END $$;
 
--- Saves the decisions of deadletters_decide. A letter that an operator has given up loses its stream block.
+-- Calls deadletters_decide for p_letters, and saves the changes on the letters. A letter that an operator has given up
+-- no longer blocks its stream.
 --
 -- Locks: streams. The caller has locked the letters.
 CREATE FUNCTION deadletters_apply_policies(p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false)
@@ -586,7 +613,8 @@ BEGIN
                last_event = CASE d.recovery_status WHEN l.recovery_status THEN l.last_event
                             WHEN {{RecoveryStatus.HELD}} THEN 'hold' WHEN {{RecoveryStatus.PENDING}} THEN 'release'
                             ELSE 'give_up' END,
-               -- A new time alone does not make a page or a run's selection stale.
+               -- Add 1 only if the status or a hold changes. A new time alone must not make a page or a run's selection
+               -- stale.
                row_version = l.row_version + ((l.recovery_status, l.operator_disposition, l.held_by_group)
                    IS DISTINCT FROM (d.recovery_status, d.operator_disposition, d.held_by_group))::integer
           FROM jsonb_to_recordset(v_changes) AS d(

@@ -1,7 +1,12 @@
--- Find the runs that will send a letter. These functions take no locks.
+-- Find the run that will send a letter. A *run* recovers a set of letters, and has one *item* for each letter.
+--
+-- A *policy's run* sends the due letters of one group and source. Its *gate* keeps them waiting until their error has
+-- cleared (see recovery/gate.py). Other runs are started by an operator or a deploy, and have a fixed set of letters.
+--
+-- These functions take no locks.
 
--- Returns the started run that will send a letter, apart from a policy's run; else no row. If there are several,
--- runs that are not paused come first, and then the earliest. deadletters_step_run (decide.sql) describes the columns.
+-- Returns the started run that will send a letter, or no row. Policies' runs are ignored. If there are several runs,
+-- one that is not paused is preferred, and then the earliest. deadletters_step_run (decide.sql) describes the columns.
 CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (
     run_id uuid, starts_at timestamptz, is_build_retry boolean, is_paused boolean, has_paused_itself boolean, is_duplicate boolean
@@ -34,10 +39,13 @@ BEGIN
      LIMIT 1;
 END $$;
 
--- Returns the latest policy's run for a group and source, with the state of its gate, or no row. See recovery/gate.py.
+-- Returns the latest policy's run for a group and source, with the state of its gate, or no row. deadletters_step_gate
+-- (decide.sql) describes the columns.
 --
--- run_id: NULL if the run has ended. Its times still count, so that the next run does not send a canary early.
--- has_letter: p_letter waits in the run. is_duplicate: it waits for a newer identical call.
+-- p_letter: the letter that the results has_letter and is_duplicate are about, if any.
+--
+-- If the run has ended, run_id is NULL. Its times are still returned, so that the next run does not send its first test
+-- letter (canary) too early.
 CREATE FUNCTION deadletters_get_gate(p_group uuid, p_source text, p_letter uuid DEFAULT NULL)
 RETURNS TABLE (
     run_id uuid, is_paused boolean, interrupted_at timestamptz, opened_at timestamptz, next_canary_at timestamptz,

@@ -1,4 +1,5 @@
--- Pure helper functions for letters, and the audit log's triggers. Nothing here takes locks.
+-- Small helper functions for the errors and subjects of letters, and the triggers that keep the audit log append-only.
+-- Nothing here takes locks.
 
 -- Returns the first non-blank line of an error, truncated to 300 characters. NULL stays NULL, so that a missing error
 -- can be told from an empty one. The dashboard shows the masked line of the letter's search entry instead.
@@ -6,8 +7,9 @@ CREATE FUNCTION deadletters_error_line(p_error text) RETURNS text LANGUAGE sql I
     SELECT left(split_part(ltrim(left(p_error, 2000), E' \t\r\n'), E'\n', 1), 300)
 $$;
 
--- Returns the first p_length characters of a jsonb value, or '' if PostgreSQL cannot write it as text. A few kilobytes
--- of numbers such as 1e100000 exceed its limit of 1 GB, and one such row must not break a query for many.
+-- Returns the first p_length characters of a jsonb value as text, or '' if the text would exceed PostgreSQL's limit of
+-- 1 GB. Even a small value can do so, because a number such as 1e100000 is written out in full. One such row must not
+-- fail a query for many rows.
 CREATE FUNCTION deadletters_json_start(p_value jsonb, p_length integer) RETURNS text LANGUAGE plpgsql STABLE STRICT AS $$
 BEGIN
     RETURN left(p_value::text, p_length);
@@ -20,7 +22,7 @@ CREATE FUNCTION deadletters_subject_key(p_type text, p_id text) RETURNS uuid LAN
     SELECT md5(length(p_type)::text || ':' || p_type || ':' || p_id)::uuid
 $$;
 
--- Returns the types under which a failure_detail names a subject with the id p_id.
+-- Returns the types of the subjects in a failure_detail that have the id p_id. For the id '42', that might be 'order'.
 CREATE FUNCTION deadletters_subject_types(p_detail jsonb, p_id text) RETURNS text[] LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT ARRAY(SELECT s ->> 'type' FROM jsonb_path_query(p_detail, '$.subjects[*]') s WHERE s ->> 'id' = p_id)
 $$;
@@ -49,7 +51,10 @@ CREATE TRIGGER deadletters_audit_no_truncate AFTER TRUNCATE ON deadletters_opera
 CREATE TRIGGER deadletters_audit_texts_no_delete BEFORE DELETE ON deadletters_audit_texts
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
 
--- Returns true if p_new is p_old with any number of parts replaced by the erasure marker. NULL must stay NULL.
+-- Returns true if p_new is p_old with any number of parts replaced by the erasure marker, or if both are NULL.
+--
+-- The function turns p_new into a LIKE pattern: it escapes the special characters, and lets each marker match one or
+-- more characters.
 CREATE FUNCTION deadletters_is_erasure(p_old text, p_new text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce(p_old LIKE replace(regexp_replace(p_new, '([\\%_])', '\\\1', 'g'), '{{erased}}', '_%'),
                     p_old IS NULL AND p_new IS NULL)

@@ -1,14 +1,22 @@
--- Apply and enforce the tables of lifecycle/rules.py.
+-- Change the status of letters, and reject illegal changes to letters and to the items of runs.
+--
+-- A letter's status changes through an *event*, such as 'send' or 'succeed'. TRANSITIONS in lifecycle/rules.py lists
+-- the statuses in which each event can happen, and the status that follows. Start reading at deadletters_apply_event.
+--
+-- A letter's hold_reason says why the system, as opposed to an operator, holds it. See HoldReason.
+-- Only deadletters_apply_event takes locks.
 
--- Returns a row for each status in which an event can happen.
+-- Returns the allowed transitions: one row for each event and each status in which that event can happen.
 CREATE FUNCTION deadletters_get_transitions() RETURNS TABLE (event text, from_status integer, to_status integer)
 LANGUAGE sql IMMUTABLE AS $$
     VALUES {{transitions}}
 $$;
 
--- Raises check_violation unless the change of status is a transition. The trigger deadletters_count_updated calls this.
+-- Raises check_violation unless p_event may change a letter's status from p_from to p_to. A transition to PENDING
+-- (open) may also end in HELD, because the letter may have a hold.
 --
--- p_event: NULL if the statement has left last_event as it was, as other systems do. Any event then allows the change.
+-- p_event: NULL if the UPDATE did not change last_event, as when another system writes the letter. The change is then
+--     allowed if any event allows it.
 CREATE FUNCTION deadletters_check_transition(p_from integer, p_event text, p_to integer) RETURNS void
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -22,7 +30,7 @@ BEGIN
     END IF;
 END $$;
 
--- Refuses a change of an item's state that is not a transition.
+-- Trigger: raises check_violation when the state of a run's item changes in a way that ITEM_TRANSITIONS does not list.
 CREATE FUNCTION deadletters_refuse_item_state() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     RAISE EXCEPTION 'illegal transition of a recovery item: from % to %', OLD.state, NEW.state
@@ -32,19 +40,21 @@ CREATE TRIGGER deadletters_item_transitions AFTER UPDATE OF state ON deadletters
     WHEN (OLD.state <> NEW.state AND OLD.state || ' ' || NEW.state <> ALL ({{item_transitions}}))
     EXECUTE FUNCTION deadletters_refuse_item_state();
 
--- Returns a letter's hold_reason once p_new, which can be NULL, applies too.
+-- Returns the hold_reason of a letter that has the status p_status and the reason p_old, and gains the reason p_new.
+-- Either reason can be NULL. If both apply, the one that comes first in HoldReason wins.
 --
--- A recovering letter keeps its earlier reason only to return to it if the recovery is withdrawn, so an outcome ends
--- that hold. The hold of a restore stays, because no outcome tells what happened after the backup. So does
--- that of an upgrade, because a policy would otherwise send the letter.
+-- A recovering letter keeps p_old only in case its recovery is cancelled, so p_new replaces it. Two reasons are not
+-- replaced in this way: 'restored', because no outcome tells what happened after the backup, and 'upgraded', because a
+-- policy would otherwise send the letter.
 CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_status = {{RecoveryStatus.RECOVERING}} AND p_old NOT IN ('restored', 'upgraded') THEN p_new
                 WHEN array_position({{hold_reasons}}, p_old) < array_position({{hold_reasons}}, p_new) THEN p_old
                 ELSE coalesce(p_new, p_old) END
 $$;
 
--- Returns a hold_reason if the letter keeps it after a new failure or Give up. The policy decides again whether a letter
--- is exhausted, and the warning in_flight takes the place of no_outcome.
+-- Returns p_hold_reason if that hold outlasts a new failure or "Give up", and otherwise NULL.
+--
+-- 'exhausted' ends because the policy decides it again. 'no_outcome' ends because the warning 'in_flight' replaces it.
 CREATE FUNCTION deadletters_get_lasting_hold(p_hold_reason text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END
 $$;
@@ -58,14 +68,17 @@ RETURNS TABLE (recovery_status integer, hold_reason text) LANGUAGE sql IMMUTABLE
            CASE p_source_reason WHEN 'recovery_logged_error' THEN 'inspect' END) AS reason
 $$;
 
--- Applies an event to those of the letters whose status allows it, and returns their ids. A letter that is then open
--- or held follows its disposition and policy.
+-- Applies the event p_event to the letters whose status allows it, and ignores the others. For the letters that are
+-- then open or held, deadletters_apply_policies decides what happens next.
 --
--- p_hold_reason: the reason, if the event holds the letter.
--- Locks: the streams of letters that their disposition gives up. The caller has locked the letters.
+-- p_hold_reason: the HoldReason, if the event holds the letters.
+-- Returns the ids of the letters that the event was applied to.
+-- Locks: the streams of letters that are now given up at an operator's earlier request. The caller has locked the
+-- letters.
 CREATE FUNCTION deadletters_apply_event(p_letters uuid[], p_event text, p_now timestamptz, p_hold_reason text DEFAULT NULL)
 RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
+    -- Maps each status in which the event can happen to the new status.
     v_targets jsonb := (
         SELECT jsonb_object_agg(t.from_status, t.to_status) FROM deadletters_get_transitions() t WHERE t.event = p_event);
     v_changed uuid[];
@@ -74,6 +87,7 @@ BEGIN
     WITH changed AS (
         UPDATE wh_dead_letters l
            SET (recovery_status, hold_reason) = (
+                   -- A letter that would become open is held instead if it has a hold reason.
                    SELECT CASE WHEN new.status = {{RecoveryStatus.PENDING}} AND new.hold_reason IS NOT NULL
                                THEN {{RecoveryStatus.HELD}} ELSE new.status END, new.hold_reason
                      FROM (SELECT (v_targets ->> l.recovery_status::text)::integer AS status,
@@ -96,8 +110,8 @@ BEGIN
     RETURN coalesce(v_changed, '{}');
 END $$;
 
--- Keeps the columns that qualify a status true, whether an operator, a run or plain SQL changes the status.
--- Purges measure the age of a given-up letter from given_up_at.
+-- Trigger: updates given_up_at, duplicate_of and hold_reason to suit a letter's new status, even if plain SQL has
+-- changed the status. Retention measures the age of a given-up letter from given_up_at.
 CREATE FUNCTION deadletters_enter_status() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN
@@ -108,7 +122,8 @@ BEGIN
     NEW.hold_reason := CASE
         WHEN NEW.recovery_status IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERING}}) THEN NEW.hold_reason
         WHEN NEW.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}} THEN NULL
-        -- Only an imported letter gets the warning in_flight.
+        -- The letter is given up. The warning 'in_flight' replaces 'no_outcome' only for an imported letter, so any
+        -- other letter keeps that reason.
         WHEN NEW.origin IS NULL AND NEW.hold_reason = 'no_outcome' THEN NEW.hold_reason
         ELSE deadletters_get_lasting_hold(NEW.hold_reason) END;
     RETURN NEW;

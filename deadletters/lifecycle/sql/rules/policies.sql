@@ -1,7 +1,8 @@
 -- Choose a letter's policy, and compute its delays. These functions take no locks.
 --
--- A policy selects letters by source, message type, cause and error. An empty selector matches any value, except for the cause
--- (see deadletters_choose_policy). The first matching policy applies, and the default policies come last. Its mode is:
+-- A policy selects letters by source, message type, cause and error. An empty selector matches any value, except for
+-- the cause (see deadletters_choose_policy). The first matching policy applies, and the default policies come last. Its
+-- mode is:
 --     'manual':  the policy leaves the letter to an operator.
 --     'recover': the letter is sent automatically.
 --     'repeat':  the letter is sent automatically, even if its task may already have done its work.
@@ -9,9 +10,10 @@
 -- p_facts: the columns of a letter by which its policy is chosen, as a JSON object. See deadletters_get_facts.
 -- p_policies: for a simulation, a JSON array of rows to use instead of those in deadletters_recovery_policies.
 --
--- "OFFSET 0" keeps the planner from merging a subquery into its parent, which would compute its columns again at each use.
+-- "OFFSET 0" keeps the planner from merging a subquery into its parent, which would compute its columns again at each
+-- use.
 
--- Returns the stored policies, or those of a simulation, which are a JSON array.
+-- Returns the policies in the JSON array p_policies, or the stored policies if p_policies is NULL.
 CREATE FUNCTION deadletters_get_policies(p_policies jsonb) RETURNS SETOF deadletters_recovery_policies
 LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
@@ -28,8 +30,8 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                AND p_type LIKE replace(replace(replace(replace(p_pattern, '\', '\\'), '%', '\%'), '_', '\_'), '*', '%'))
 $$;
 
--- Returns true if a letter's source is the one that a policy names. '' matches every source. A message that was
--- rejected on receipt belongs to the inbox.
+-- Returns true if a letter's source is the one that a policy names. '' matches every source. The source 'broker' has
+-- the messages that the inbox rejected on receipt, so it counts as the inbox.
 CREATE FUNCTION deadletters_matches_source(p_source text, p_policy_source text) RETURNS boolean
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT p_policy_source = '' OR p_policy_source = CASE p_source WHEN 'broker' THEN 'wh_inbox' ELSE p_source END
@@ -45,19 +47,22 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                 ELSE 'attempts_exhausted' END
 $$;
 
--- Returns the columns of a letter by which its policy is chosen, as LetterFacts (models/letters.py) has them.
--- error_class and error_code are '' if the error has none, and null if it has not been parsed.
+-- Returns the *facts* of a letter: a JSON object of the columns by which its policy is chosen (LetterFacts in
+-- models/letters.py). error_class and error_code are '' if the error has none, and null if the error has not been
+-- parsed.
 --
--- Call it in the query that reads the table. From a subquery, PostgreSQL would copy the row with its payload.
+-- Call this function directly on a row of wh_dead_letters. For the row of a subquery, PostgreSQL would copy the
+-- payload.
 CREATE FUNCTION deadletters_get_facts(p_letter wh_dead_letters) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_build_object({{facts}})
 $$;
 
 -- Returns the first policy that matches a failure, or no row.
 --
--- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it selects.
--- The default policies do not match the failure of a handler that must run at most once.
--- The *ordinary* causes are 'attempts_exhausted' and 'imported'. Letters with another cause would fail again, or crash a worker.
+-- A task whose worker was lost has raised no error. A policy with the mode 'repeat' matches it whatever error it
+-- selects. The default policies do not match the failure of a handler that must run at most once.
+-- The *ordinary* causes are 'attempts_exhausted' and 'imported'. Letters with another cause would fail again, or crash
+-- a worker.
 --
 -- retries_after_deploy: the policy has that option, and the option applies to this source and cause.
 -- awaits_error: the letter's error has yet to be parsed, and it decides whether this policy matches.
@@ -79,7 +84,8 @@ RETURNS TABLE (
                   error.matches IS NULL AS awaits_error
              FROM deadletters_get_policies(p_policies) p
             CROSS JOIN LATERAL (
-                  -- Whether the policy matches the error. NULL if that depends on a class or code that has yet to be parsed.
+                  -- Whether the policy matches the error. NULL if that depends on a class or code that has yet to be
+                  -- parsed.
                   SELECT (p.mode = 'repeat' AND (l.source_reason IN ({{lost_worker_reasons}})) IS TRUE)
                          OR (p.error_class IN ('', l.error_class)
                              AND p.error_code IN ('', l.error_code)
@@ -93,10 +99,11 @@ RETURNS TABLE (
             LIMIT 1) policy
 $$;
 
--- Returns one row with the policy for a failure. Its columns are NULL or false if none matches, or if awaits_error is true.
+-- Returns exactly one row with the policy that applies to a failure, and the limits that follow from it. If no policy
+-- matches, or if awaits_error is true, the columns that describe the policy are NULL or false.
 --
--- awaits_handler: the letter had no handler, and is sent once there is one. This is the behaviour if no policy, or only a
---     manual default policy, matches. Any other policy replaces it.
+-- awaits_handler: the letter had no handler, and is sent once there is one. This is the behaviour if no policy, or only
+--     a manual default policy, matches. Any other policy replaces it.
 -- max_recoveries, first_delay_seconds: NULL if only an operator or a deploy sends the letter.
 CREATE FUNCTION deadletters_evaluate_policy(p_facts jsonb, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (
@@ -123,13 +130,13 @@ RETURNS TABLE (
                            OR (p.mode = 'manual' AND p.is_default)) AS awaits_handler) sends
 $$;
 
--- Returns the names of a letter's linked tasks that have no automatic policy. A *linked task* is one that the letter's task
--- starts, such as the next step of a chain. To find its policy, the query asks: if this letter had that task's name and no
--- error, which policy would match?
+-- Returns the names of a letter's linked tasks that have no automatic policy. A *linked task* is one that the letter's
+-- task starts, such as the next step of a chain. To find its policy, the query asks: if this letter had that task's
+-- name and no error, which policy would match?
 --
--- The name '*' (UNKNOWN_TASK in client/messaging/messages.py) could be any task, so it is returned if any task might be manual.
--- Task names cannot be listed, but a pattern matches itself, so each policy's pattern serves as a sample name. For example,
--- with a manual policy for 'billing.*' followed by an automatic one for '*':
+-- The name '*' (UNKNOWN_TASK in client/messaging/messages.py) could be any task, so it is returned if any task might be
+-- manual. Task names cannot be listed, but a pattern matches itself, so each policy's pattern serves as a sample name.
+-- For example, with a manual policy for 'billing.*' followed by an automatic one for '*':
 --
 --     Linked task     Names that are tried    Result
 --     'mail.send'     'mail.send'             Not returned.
@@ -172,10 +179,11 @@ BEGIN
            AND deadletters_get_manual_links(p_letter, p_policies, p_needs_repeat => true) = '{}');
 END $$;
 
--- Returns when a letter is due after p_sends sends. This is exponential backoff with jitter: the delay doubles with each
--- send up to MAX_DELAY, and is then scaled to 50-100%. It is never less than the first delay.
+-- Returns when a letter is due after p_sends sends. This is exponential backoff with jitter: the delay doubles with
+-- each send up to MAX_DELAY, and is then scaled to 50-100%. It is never less than the first delay.
 --
--- The jitter comes from the last 32 bits of the letter's id, which are random, so that every call computes the same time.
+-- The jitter comes from the last 32 bits of the letter's id, which are random, so that every call computes the same
+-- time.
 CREATE FUNCTION deadletters_get_due_at(p_letter uuid, p_failed_at timestamptz, p_first_delay_seconds integer, p_sends integer)
 RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT p_failed_at + interval '1 second' * greatest(
@@ -185,8 +193,8 @@ RETURNS timestamptz LANGUAGE sql STABLE AS $$
                * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33))
 $$;
 
--- Returns {letter id: due_at} for the new letters of a batch, choosing the policy once for all letters with the same facts.
--- With these times in place, deadletters_apply_policies does not have to write most letters a second time.
+-- Returns {letter id: due_at} for the new letters of a batch, choosing the policy once for all letters with the same
+-- facts. With these times in place, deadletters_apply_policies does not have to write most letters a second time.
 --
 -- p_letters: an array of objects with dead_letter_id, is_new and the letter's facts.
 -- p_shared_facts: the facts that are the same for all letters, which p_letters omits.
@@ -203,11 +211,13 @@ BEGIN
          WHERE p.mode <> 'manual' AND NOT p.awaits_error);
 END $$;
 
--- Returns the count of sends with which a new imported letter starts.
+-- Returns the recovery_attempts with which a new imported letter starts, which is normally 0.
 --
--- A recovered message that fails again can return without the token that identifies its letter. So a new letter continues the
--- count of an earlier letter with the same digest, if that was sent within MAX_WAIT and has had no confirmed outcome. Only the
--- 100 newest letters with that digest and a count are read.
+-- p_digest: the `digest` in the letter's origin, by which copies of the same message are recognised.
+--
+-- A recovered message that fails again can return without the token that identifies its letter. So a new letter
+-- continues the count of an earlier letter with the same digest, if that was sent within MAX_WAIT and has had no
+-- confirmed outcome. Only the 100 newest letters with that digest and a count are read.
 CREATE FUNCTION deadletters_get_inherited_count(p_source text, p_digest text, p_now timestamptz) RETURNS integer
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN

@@ -1,10 +1,18 @@
--- What a recovery is doing, and when it is due. Every deadline of a recovery counts from that time.
+-- Track a recovery that is under way: what it is doing, when its message is due, and when it times out. The functions
+-- cover three subjects: ETAs, the progress and deadline of a recovery, and the retries that consumers report.
 --
--- A *token* (deadletters_recovery_tokens) records one recovery of a letter. A *receipt* is a consumer's report that the recovery
--- has succeeded. An *item* is a letter's row in a run. An *ETA* is the time before which Celery does not run a task.
+-- Terms:
+--   - A *token* (RecoveryToken) records one recovery that goes to another system.
+--   - A *receipt* is a consumer's report that the recovery has succeeded.
+--   - An *item* is a letter's row in a run.
+--   - An *ETA* is the time before which Celery does not run a task. The timeouts of a recovery start only at its ETA.
+--
+-- A function takes no locks unless its comment lists them.
 
--- Returns the ETA in a Celery message of protocol 1 or 2, if it is valid and after p_now. A time without a zone is UTC.
--- The ETA of a retry is only its backoff, which a recovery resets. See common/typed_json.py for $pairs.
+-- Returns the ETA of a letter's Celery message, or NULL unless the message has a valid ETA after p_now. A time without
+-- a zone is UTC. The ETA of a Celery retry is ignored, because it is only a backoff, which a recovery resets.
+--
+-- p_metadata, p_envelope: the letter's columns. common/typed_json.py explains the "$pairs" form of the headers.
 CREATE FUNCTION deadletters_read_eta(p_letter uuid, p_metadata jsonb, p_envelope jsonb, p_now timestamptz) RETURNS timestamptz
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -35,18 +43,20 @@ BEGIN
     IF v_eta <= p_now THEN
         RETURN NULL;
     END IF;
-    -- The ETA no longer applies once an operator has had the task run before it. The sign of that is an earlier recovery
-    -- that had a due time, and has failed, succeeded or been retried.
+    -- The ETA no longer applies once an operator has had the task run before it. The sign of that is an earlier
+    -- recovery that had a due time, and has failed, succeeded or been retried.
     PERFORM FROM deadletters_recovery_tokens t
       WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;
     RETURN CASE WHEN NOT FOUND THEN v_eta END;
 END $$;
 
--- Returns the time after p_now for which the sender has scheduled a letter's task, or NULL. PostgreSQL inlines it, which
--- saves a call for most letters.
+-- Returns the future time for which the sender has scheduled a letter's task, or NULL. This is a cheap filter in front
+-- of deadletters_read_eta. PostgreSQL inlines it, which saves a function call for most letters.
 --
--- The JSON path selects the messages that may have an ETA: those whose eta header is not null, and those without that header
--- that either have no task header (protocol 1, or headers stored as $pairs) or have an ETA in their properties.
+-- The JSON path selects the Celery messages that may have an ETA:
+--   - The eta header is not null.
+--   - There is no eta header and no task header (Celery's protocol 1, or headers that are stored as "$pairs").
+--   - There is no eta header, but the properties have an ETA.
 CREATE FUNCTION deadletters_get_eta(p_letter uuid, p_metadata jsonb, p_origin jsonb, p_envelope jsonb, p_now timestamptz)
 RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN p_origin ->> 'message_format' = 'celery' AND p_metadata @? '$ ? (
@@ -61,8 +71,11 @@ LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = p_letter ORDER BY t.id + 0 DESC LIMIT 1
 $$;
 
--- Returns how long a source's broker may keep a message that a killed worker had taken, or NULL if it returns it at
--- once. Workers that have gone count too, because one of them may be that worker. Reads one index entry.
+-- Returns how long a source's broker may keep a message that a killed worker had taken. Returns NULL if the broker
+-- redelivers such a message at once.
+--
+-- The result is the longest timeout that any worker has reported. Workers that have gone count too, because the killed
+-- worker may be among them.
 CREATE FUNCTION deadletters_get_visibility_timeout(p_source text) RETURNS interval
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
@@ -70,10 +83,13 @@ BEGIN
              WHERE w.source = p_source ORDER BY w.visibility_timeout DESC LIMIT 1);
 END $$;
 
--- Returns when a published recovery stops waiting for its receipt, or NULL if it has not been published.
+-- Returns when a letter's recovery stops waiting for its receipt, or NULL if its message has not been published.
 --
--- That is p_timeout after it was due or, in a run, the deadline of its item. A worker can take the message at any time
--- within p_timeout and be killed, so a broker's visibility timeout is added to p_timeout, and no run shortens that sum.
+-- The deadline is p_timeout after the message was published or due, whichever is later. In a run, the item's deadline
+-- applies instead.
+--
+-- If the broker has a visibility timeout, the wait lasts at least p_timeout plus that timeout, even in a run. A worker
+-- could take the message at the end of p_timeout and be killed, and the broker would redeliver it only that much later.
 CREATE FUNCTION deadletters_get_receipt_deadline(p_letter wh_dead_letters, p_timeout interval) RETURNS timestamptz
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -89,10 +105,10 @@ BEGIN
         v_deadline + deadletters_get_visibility_timeout(p_letter.source_table));
 END $$;
 
--- Returns what the recovery of a recovering letter is doing. Takes no locks.
---
--- decision: a Decision (models/decisions.py). error: that of the last attempt, not masked.
--- due_at: the time of the next attempt. For 'sent', when the wait for a receipt ends, if there is one.
+-- Returns one row that describes the recovery of a recovering letter:
+--     decision: 'queued', 'sent' or 'retrying'. See Decision in models/decisions.py.
+--     due_at: the time of the next attempt. For 'sent', it is the deadline for a receipt, if there is one.
+--     error: the error of the last attempt, not masked.
 CREATE FUNCTION deadletters_get_progress(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (decision text, due_at timestamptz, error text) LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
@@ -129,7 +145,7 @@ CREATE FUNCTION deadletters_get_run_timeout(p_run uuid) RETURNS interval LANGUAG
       FROM deadletters_recovery_runs r WHERE r.run_id = p_run
 $$;
 
--- Makes those of the letters' recoveries that wait for their ETA due now, and returns their number.
+-- Makes the recoveries of p_letters that wait for an ETA due at once. Returns the number of such recoveries.
 --
 -- Locks: messages, tokens, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_ignore_etas(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
@@ -153,12 +169,14 @@ BEGIN
     RETURN v_count;
 END $$;
 
--- Records that consumers will try recovered messages again. Of a token's reports, the one that is due last counts.
+-- Records reports that a consumer has failed to handle a recovered message, and will try again. If there are several
+-- reports for one token, the report with the latest due time counts.
 --
--- A report proves that the message has arrived, even if its sender has not said so. If the letter's latest recovery has
--- timed out, it continues, unless it has an outcome or the letter has since failed or been edited.
+-- A report proves that the message has arrived, even if its sender has not said so. A recovery that had timed out
+-- therefore continues, if it is the letter's latest, has no outcome, and the letter has neither failed nor been edited
+-- since.
 --
--- p_retries: array of {token_id, due_at, error, awaits_receipt}. Without awaits_receipt, only the token changes.
+-- p_retries: array of {token_id, due_at, error, awaits_receipt}. Unless awaits_receipt is true, only the token changes.
 -- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_record_retries(p_retries jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -180,16 +198,16 @@ BEGIN
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT (FOUND AND v_retry.awaits_receipt AND deadletters_awaits_outcome(v_token));
 
-        -- 2. Continue this recovery if the letter is recovering or has timed out, has not failed or been edited since, and has
-        --    no later recovery.
+        -- 2. Continue this recovery if the letter is recovering or has timed out, has not failed or been edited since,
+        --    and has no later recovery.
         UPDATE wh_dead_letters l SET cycle = v_token.cycle, redelivered_at = coalesce(l.redelivered_at, v_token.sent_at)
          WHERE l.dead_letter_id = v_token.dead_letter_id
            AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} OR l.hold_reason = 'no_outcome') IS TRUE
            AND (l.occurrence_count, l.edited_version) IS NOT DISTINCT FROM (v_token.occurrence_number, v_token.edited_version)
            AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
         IF NOT FOUND THEN
-            -- A later recovery may have been started because this one seemed to be lost. Cancel it, unless an operator has
-            -- reopened the letter since this token was issued.
+            -- A later recovery may have been started because this one seemed to be lost. Cancel it, unless an operator
+            -- has reopened the letter since this token was issued.
             PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
                 SELECT l.dead_letter_id FROM wh_dead_letters l
                  WHERE l.dead_letter_id = v_token.dead_letter_id

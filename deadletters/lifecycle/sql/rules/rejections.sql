@@ -1,8 +1,10 @@
--- Decide whether a letter may be recovered now. These functions take no locks.
+-- Decide whether a request to recover a letter may go ahead. Start reading at deadletters_get_rejection, at the end.
 --
--- A rejection is a Decision or an ItemReason, or NULL if the recovery may go ahead. The first rule that applies
--- wins. The functions return tables so that PostgreSQL inlines them, and checks a whole batch in one query.
--- deadletters_recover_batch describes the arguments.
+-- A *rejection* is the reason why the letter may not be sent, such as 'held'. It is a value of Decision or ItemReason,
+-- or NULL if the letter may be sent. The first rule that applies wins.
+--
+-- The rejection functions return tables so that PostgreSQL inlines them, and checks a whole batch in one query. Nothing
+-- here takes locks.
 
 -- Returns the queue position of a letter's message, or NULL if the letter has no source_row.
 CREATE FUNCTION deadletters_stream_position(p_letter wh_dead_letters) RETURNS bigint
@@ -10,7 +12,8 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT (p_letter.source_row ->> 'position')::bigint
 $$;
 
--- Returns the letter that blocks this letter's stream, if it comes earlier and is not being recovered; else no row.
+-- Returns the id of the earlier letter that blocks p_letter's stream. Returns no row if there is no such letter, or if
+-- that letter is being recovered.
 CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
     SELECT s.held_by
       FROM wh_streams s
@@ -22,33 +25,39 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
        AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
 $$;
 
--- Returns the rejection of a recovery that an operator has requested:
+-- Returns the rejection of a recovery that an operator has requested, which is NULL or one of:
+--     'held': the letter or its group is held, and p_include_held is false. If the group was held after p_confirmed_at,
+--         the recovery is rejected even with p_include_held, because the operator has not seen that hold.
+--     'changed': the letter has changed since the operator selected it.
+--     'in_flight': a warning says that the task may still run elsewhere. This rejects only the letters of a run. An
+--         operator who recovers a single letter may override the warning.
 --
--- 'held': the letter or its group is held, and p_include_held is false. A hold of the group since p_confirmed_at rejects
---     the recovery even with p_include_held, because the operator has not seen that hold.
--- 'changed': the letter has changed since the operator selected it.
--- 'in_flight': a warning of the class 'wait' says that the task may still run elsewhere. This rejects only the letters
---     of a run. An operator who recovers a single letter may override the warning.
---
--- p_confirmed_at: when the operator confirmed the run, or NULL for the recovery of a single letter.
+-- p_letter, p_group: the ids of the letter and its group.
+-- p_is_held, p_has_changed, p_may_have_warnings: facts about the letter, which deadletters_get_rejection has read.
+-- p_include_held, p_confirmed_at: see deadletters_get_rejection.
 CREATE FUNCTION deadletters_get_manual_rejection(
     p_letter uuid, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
     p_may_have_warnings boolean, p_confirmed_at timestamptz, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN p_is_held AND NOT p_include_held THEN 'held'
-           -- The group has a hold that the operator has not accepted, and that hold covers this letter. Such holds are rare,
-           -- so the queries are nested: the inner one runs only if the outer one finds the group.
+           -- Reject the letter if both of these are true. Read the query from its last FROM upwards:
+           --   1. The group has a hold that the operator has not accepted (the outer query, on g).
+           --   2. That hold covers this letter (the inner query, on r).
+           -- The inner query is the only column of the outer query, so it runs only in the rare case that test 1 finds
+           -- a row. Without a row the result is NULL, and the CASE moves on.
            WHEN (SELECT (
-                        -- Inner query: does the hold cover this letter?
+                        -- Test 2: holding_group is set if a group's hold applies to the letter.
                         SELECT r.holding_group IS NOT NULL
-                               -- A letter with its own hold has no holding_group, so compare its source with held_sources.
-                               -- That is NULL if the hold covers all sources, hence "IS NOT FALSE".
+                               -- holding_group is NULL if an operator has also held the letter itself. In that case,
+                               -- check that the group's hold covers the letter's source. NULL held_sources means every
+                               -- source, hence "IS NOT FALSE".
                                OR (r.own_disposition = {{Disposition.HOLD_INDEFINITELY}}
                                    AND (SELECT l.source_table = ANY (g.held_sources) FROM wh_dead_letters l
                                          WHERE l.dead_letter_id = p_letter) IS NOT FALSE)
                           FROM deadletters_get_restriction(p_letter, p_now) r)
-                   -- Outer query: is the group held, either since the confirmation or while held letters are excluded?
+                   -- Test 1: the group was held after the operator confirmed, or is held and the operator excluded held
+                   -- letters.
                    FROM deadletters_failure_groups g
                   WHERE g.group_id = p_group AND g.held_at IS NOT NULL
                     AND (g.held_at > p_confirmed_at OR NOT p_include_held))
@@ -61,9 +70,14 @@ CREATE FUNCTION deadletters_get_manual_rejection(
            END
 $$;
 
--- Returns the rejection of any recovery, or no row if the letter does not exist. The letter's status is checked first.
--- A manual recovery then follows deadletters_get_manual_rejection, and any other follows deadletters_decide.
+-- Returns one row with the rejection of any recovery, or no row if the letter does not exist. The letter's status is
+-- checked first. A manual recovery then follows deadletters_get_manual_rejection, and any other follows
+-- deadletters_decide.
 --
+-- p_cycle, p_row_version: the values that the letter had when it was selected. NULL is not compared.
+-- p_include_held: the operator wants the letter to be sent even if it is held.
+-- p_confirmed_at: when the operator confirmed the run, or NULL for the recovery of a single letter.
+-- p_kind: the RunKind: 'manual', 'schedule' or 'build_retry'.
 -- p_run: the run that wants to send the letter, or NULL.
 CREATE FUNCTION deadletters_get_rejection(
     p_letter uuid, p_cycle integer, p_row_version integer, p_include_held boolean, p_confirmed_at timestamptz,
@@ -88,8 +102,10 @@ CREATE FUNCTION deadletters_get_rejection(
            WHEN p_kind = 'manual' THEN (SELECT * FROM deadletters_get_manual_rejection(
                 p_letter, group_id, is_held, has_changed, coalesce(p_include_held, false),
                 may_have_warnings, p_confirmed_at, p_now))
-           -- The subquery has no row, and so rejects nothing, if the letter may be sent and p_run is the run to send it.
-           -- A run closes the items that it has skipped as duplicates, so another run's 'duplicate' becomes 'in_run'.
+           -- An automatic recovery is allowed if the letter may be sent and p_run is the run to send it. The subquery
+           -- then has no row, which gives NULL. Otherwise the letter's decision is the rejection.
+           -- The exception is a letter that is a 'duplicate' in another run. It is reported as 'in_run', because p_run
+           -- would later close a letter that it had skipped as a duplicate.
            ELSE (SELECT CASE WHEN d.decision = 'duplicate' AND d.run_id <> p_run THEN 'in_run' ELSE d.decision END
                    FROM deadletters_decide(ARRAY[p_letter], p_now) d
                   WHERE NOT (d.may_send AND d.run_id IS NOT DISTINCT FROM p_run))

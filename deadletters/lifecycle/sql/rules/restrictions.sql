@@ -1,35 +1,47 @@
--- What keeps automation from sending a letter, whatever its policy says. These functions take no locks.
+-- Find the *restriction* of a letter: anything that blocks its automatic recovery whatever its policy says, such as a
+-- hold or a warning. The main function is deadletters_get_restriction. Other functions check a group's mute, the order
+-- of a stream, and whether a recovery that automation has already chosen is still wanted.
 --
--- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+-- A letter can be held in three ways:
+--     Own hold: an operator has held this letter. Its operator_disposition (the operator's decision about the letter)
+--         is HOLD_INDEFINITELY.
+--     Group hold: an operator has held the letter's group. The hold applies at once, and is later *copied* to each
+--         letter, by setting operator_disposition to HOLD_INDEFINITELY and held_by_group to the group.
+--     System hold: Deadletters has held the letter. Its status is HELD, and its hold_reason says why.
+--
+-- These functions take no locks. docs/sql.md explains the placeholders and the planner workarounds.
 
--- Returns whether a group's mute applies at p_now to each of p_sources. The first two arguments are the group's
--- muted_until and muted_sources. A mute does not affect recovery.
+-- Returns true if a group is muted at p_now for all of p_sources. A mute silences alerts, and does not affect recovery.
+--
+-- p_until, p_muted_sources: the group's muted_until and muted_sources. NULL p_muted_sources means every source.
 CREATE FUNCTION deadletters_is_muted(p_until timestamptz, p_muted_sources text[], p_sources text[], p_now timestamptz)
 RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT (p_until > p_now) IS TRUE AND (p_muted_sources IS NULL OR p_sources <@ p_muted_sources)
 $$;
 
--- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
--- it has been copied to the letter. No row if the letter does not exist.
+-- Returns one row with a letter's restriction and the facts behind it, or no row if the letter does not exist.
 --
--- restriction: the first of these that applies, or NULL. "Retry now" overrides only 5 and 6.
+-- p_policies: policies to simulate instead of the stored ones, or NULL. See policies.sql.
+--
+-- The result `restriction` is the first of these that applies, or NULL. "Retry now" overrides only 5 and 6.
 --     1. 'given_up': an operator has given up the letter.
---     2. 'held': an operator has held the letter or its group.
---     3. A HoldReason other than 'exhausted': the system holds the letter.
---     4. 'in_flight' or 'has_warnings': the letter has a warning. See deadletters_get_warning_restriction.
---     5. 'linked_task': the letter's task is linked to another task, which no policy recovers.
+--     2. 'held': the letter has its own hold or a group hold.
+--     3. The reason of a system hold, unless that is 'exhausted'.
+--     4. 'in_flight' or 'has_warnings': the letter has a warning. See warnings.sql.
+--     5. 'linked_task': the letter's task starts another task, such as the next step of a chain, which no policy
+--        recovers.
 --     6. 'awaits_group': the letter's fingerprint is new, and may yet inherit the hold of a group.
---     7. 'exhausted': the system holds the letter because automatic recovery has ended. This comes last, because it
---        is the only restriction that a build retry overrides, and so must not hide another.
--- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
--- own_disposition: the letter's disposition, unless that is a hold copied from a group.
--- holding_group: the group whose hold applies.
+--     7. 'exhausted': the system holds the letter because automatic recovery has reached its limit. A retry after a
+--        deploy overrides only this restriction, so it comes last and cannot hide another.
 --
--- The joins compute one value each, which the CASE then ranks:
---     own.disposition: the result own_disposition.
---     group_hold.group_id: the result holding_group.
---     system_hold.reason: the result hold_reason.
---     by_warning.restriction: restriction 4, or NULL.
+-- The other results are:
+--     hold_reason: the reason of the system hold, or NULL.
+--     own_disposition: the letter's operator_disposition, or NONE if that is only a copy of a group hold.
+--     group_id, is_muted: the letter's group, and whether it is muted for the letter's source.
+--     holding_group: the group whose hold applies to the letter, or NULL.
+--
+-- Read the joins (a) to (e) first. Each computes one fact, and the CASE at the top picks the restriction from those
+-- facts.
 CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (restriction text, hold_reason text, own_disposition integer, group_id uuid, holding_group uuid, is_muted boolean)
 LANGUAGE sql STABLE AS $$
@@ -43,9 +55,10 @@ LANGUAGE sql STABLE AS $$
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN system_hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
-           -- Versions 1 and 2 are SQL_VERSION and CAUSE_VERSION (contents/errors/fingerprints.py). A fingerprint of a later
-           -- version can inherit a hold from the fingerprints that it replaces. Its site is NULL until
-           -- triage/groups/refingerprint.py has looked for those. If no group is held, there is no hold to wait for.
+           -- SQL computes fingerprint versions 1 and 2, and Python the later ones. A later fingerprint can inherit a
+           -- hold from the older fingerprints that it replaces. triage/groups/refingerprint.py looks for those, and
+           -- then sets the fingerprint's `site`. So the letter waits while `site` is NULL, unless no group is held at
+           -- all.
            WHEN l.error_fingerprint_version > 2
                 AND EXISTS (SELECT FROM deadletters_failure_groups h WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
                 AND (SELECT f.site FROM deadletters_group_fingerprints f
@@ -57,18 +70,22 @@ LANGUAGE sql STABLE AS $$
            deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[l.source_table], p_now)
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
+           -- (a) system_hold: why the system holds the letter. A held letter with neither a known reason nor an
+           -- operator's hold was written by another program, and gets the reason 'inspect'.
            SELECT CASE WHEN l.recovery_status <> {{RecoveryStatus.HELD}} THEN NULL
                        WHEN l.hold_reason = ANY ({{hold_reasons}}) THEN l.hold_reason
                        WHEN l.operator_disposition <> {{Disposition.HOLD_INDEFINITELY}} THEN 'inspect' END AS reason) system_hold
      CROSS JOIN LATERAL (
+           -- (b) by_warning: the restriction that follows from the letter's warnings, if any.
            SELECT CASE WHEN deadletters_may_have_warnings(l)
                        THEN deadletters_get_warning_restriction(
                             l.dead_letter_id, p_now,
-                            -- Only a stored warning can have the class 'repeat', so other letters skip this call.
+                            -- Whether the policy accepts repeating work. That matters only for a stored warning.
                             l.warnings IS NOT NULL AND deadletters_may_repeat(l.dead_letter_id, p_policies))
                   END AS restriction) by_warning
       LEFT JOIN LATERAL (
-           -- The hold of a user with limited permissions covers only the letters of their sources. NULL held_sources means all.
+           -- (c) g: the letter's group. held_at is NULL unless the group's hold covers the letter's source. The hold of
+           -- a user with limited permissions covers only their sources, and NULL held_sources means every source.
            SELECT g.group_id, g.muted_until, g.muted_sources,
                   CASE WHEN (l.source_table = ANY (g.held_sources)) IS NOT FALSE THEN g.held_at END AS held_at
              FROM deadletters_failure_groups g
@@ -76,18 +93,22 @@ LANGUAGE sql STABLE AS $$
                                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
             LIMIT 1) g ON true
      CROSS JOIN LATERAL (
+           -- (d) own: the operator's decision about this letter, ignoring a copied group hold.
            SELECT CASE WHEN l.held_by_group IS NOT NULL AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}
                        THEN {{Disposition.NONE}} ELSE l.operator_disposition END AS disposition) own
      CROSS JOIN LATERAL (
            SELECT CASE
-                  -- An operator's decision about the letter itself takes precedence.
+                  -- (e) group_hold: the group whose hold applies, or NULL.
+                  -- An operator's decision about the letter itself takes precedence over any group hold.
                   WHEN own.disposition <> {{Disposition.NONE}} THEN NULL
-                  -- A copied hold stays with the letter if it fails with another error.
+                  -- A copied hold applies while that group is held, even if a new error has moved the letter to another
+                  -- group.
                   WHEN l.held_by_group IS NOT NULL AND (
                        SELECT h.held_at FROM deadletters_failure_groups h WHERE h.group_id = l.held_by_group) IS NOT NULL
                       THEN l.held_by_group
-                  -- Releasing a single letter overrides its group's hold until the letter fails again. Reopening
-                  -- also sets decided_at, but copies the hold, so that the case above applies.
+                  -- decided_at is when an operator last released or reopened the letter. A release overrides the
+                  -- group's hold until the letter fails again. Reopening does not, because it copies the hold, so the
+                  -- case above applies.
                   WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
                   WHEN g.held_at IS NOT NULL THEN g.group_id
                   END AS group_id) group_hold
@@ -95,11 +116,14 @@ LANGUAGE sql STABLE AS $$
      LIMIT 1
 $$;
 
--- Returns the first letter of a letter's stream that is open or held, if that is an earlier one; else NULL.
+-- Returns the id of the first open or held letter in p_letter's stream, or NULL if no such letter comes before
+-- p_letter.
 --
--- A message that an operator has removed from its queue counts only while it blocks the stream. Otherwise the stream
--- has continued without it, and nobody may ever mean to recover it. The two kinds are looked up separately, so that
--- neither lookup has to skip any number of removed messages.
+-- An operator can remove a message from its queue, which creates a letter with the cause 'operator'. Such a letter
+-- counts only while it blocks the stream. Otherwise the stream has continued without it, and it may never be recovered.
+--
+-- The query finds two candidates, and takes the earlier. With a single lookup, it would have to skip any number of
+-- removed messages.
 CREATE FUNCTION deadletters_get_earlier_letter(p_letter uuid) RETURNS uuid
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
@@ -107,7 +131,8 @@ BEGIN
         SELECT first.dead_letter_id
           FROM (SELECT *, {{queue_position}} AS position FROM wh_dead_letters WHERE dead_letter_id = p_letter LIMIT 1) l
          CROSS JOIN LATERAL (
-               -- The stream's first open or held letter that no operator has removed from the queue.
+               -- Candidate 1: the stream's first open or held letter, apart from removed messages. The nil UUID means
+               -- no stream.
                (SELECT {{queue_position}} AS position, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
                  WHERE stream_id = nullif(l.stream_id, '00000000-0000-0000-0000-000000000000')
                    AND recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
@@ -115,7 +140,7 @@ BEGIN
                    AND source_table = l.source_table AND perspective_name IS NOT DISTINCT FROM l.perspective_name
                  ORDER BY 1, 2, 3 LIMIT 1)
                UNION ALL
-               -- The first open or held letter that blocks the stream, whatever its cause.
+               -- Candidate 2: the first open or held letter that blocks the stream, whatever its cause.
                (SELECT blocker.* FROM queues_stream_blocks b
                  CROSS JOIN LATERAL (
                        SELECT {{queue_position}}, first_dead_lettered_at, dead_letter_id FROM wh_dead_letters
@@ -128,10 +153,13 @@ BEGIN
                < (l.position, l.first_dead_lettered_at, l.dead_letter_id));
 END $$;
 
--- Returns whether a policy's recovery, or a retry on p_build, is still wanted. The order of a stream is not checked.
+-- Returns true if automation still wants a recovery that it has already chosen or queued. A hold, a changed policy or
+-- another deploy may have intervened since. The order of a stream is not checked.
 --
--- p_build: NULL for a policy's recovery, which recovery_attempts already includes.
--- p_scope: for a retry on p_build, the scope of its run. A letter can reach the scope's age limit while the run waits.
+-- p_build: the build, for a retry after a deploy. NULL for a policy's recovery, which must already be counted in the
+--     letter's recovery_attempts.
+-- p_scope: for a retry after a deploy, the `scope` of its run. It has an age limit, which a letter can reach while the
+--     run waits.
 CREATE FUNCTION deadletters_is_still_wanted(p_letter uuid, p_build text, p_scope jsonb, p_now timestamptz) RETURNS boolean
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -147,8 +175,8 @@ BEGIN
                    l.recovery_attempts <= p.max_recoveries
                    -- The policy's run is not paused.
                    AND NOT EXISTS (SELECT FROM deadletters_get_gate(r.group_id, l.source_table) g WHERE g.is_paused)
-                   -- The first delay has passed. This matters only while a changed policy has yet to reach every letter,
-                   -- which is the work of an update job without a group.
+                   -- The first delay has passed. This is checked only while a changed policy is still being applied to
+                   -- the letters, which is the case while there is an update job without a group.
                    AND (greatest(l.dead_lettered_at, (l.origin ->> 'imported_at')::timestamptz)
                             + p.first_delay_seconds * interval '1 second' <= p_now
                         OR NOT EXISTS (SELECT FROM deadletters_policy_update_jobs j WHERE j.group_id IS NULL))

@@ -1,18 +1,24 @@
--- Choose a sample of a group's unfinished letters that covers every reason for waiting. These functions take no locks.
+-- Choose a sample of a group's unfinished letters that covers every reason for waiting. A group can be too large to
+-- decide each letter, and a random sample would miss rare reasons. See triage/groups/queries/waits.py.
 --
--- A *bucket* is the letters that have the same fingerprint and wait key (WAIT_KEY_SQL in models/letters.py).
--- triage/groups/queries/waits.py explains the sampling, and describes the arguments.
+-- A letter's *wait key* (WAIT_KEY_SQL in models/letters.py) joins the columns that determine its decision. A *bucket*
+-- is the set of letters with the same fingerprint and wait key. The sample has letters from every bucket.
 --
--- Both functions must read the partial index wh_dead_letters_waits, which alone is ordered by the wait key:
+-- Both functions must read the partial index wh_dead_letters_waits, which is the only one that is ordered by the wait
+-- key:
+--   - They repeat the index's condition, including "message_type >= ''", which is true for every letter.
+--   - They disable sorting. Otherwise, statistics from before a burst of failures would let the planner read the whole
+--     group through another index, once for each bucket.
 --
--- - They repeat the index's condition, including "message_type >= ''", which is true for every letter.
--- - The placeholder by_key (queues/sql/__init__.py) adds SET clauses that plan each query only once, without sequential
---   scans or JIT compilation.
--- - They disable sorting. Otherwise, statistics from before a burst of failures would let the planner read the whole group
---   through another index, once for each bucket.
+-- These functions take no locks. docs/sql.md explains the placeholders.
 
--- Returns the buckets of p_groups. This is a skip scan: each step of the recursion finds the next larger key with one index
--- lookup, however many letters it skips. A key starts with the message type, so the scan can start and end at p_prefix.
+-- Returns the buckets of p_groups. This is a skip scan: each step of the recursion finds the next larger key with one
+-- index lookup, however many letters it skips. A key starts with the message type, so the scan can start and end at
+-- p_prefix.
+--
+-- p_source: the only source to include, or '' for all.
+-- p_prefix: the start of the message types to include, or '' for all.
+-- p_max_buckets: the maximum number of buckets to read for each fingerprint.
 CREATE FUNCTION deadletters_list_wait_buckets(p_groups uuid[], p_source text, p_prefix text, p_max_buckets integer)
 RETURNS TABLE (group_id uuid, fingerprint varchar, version smallint, key text, source text)
 LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
@@ -42,9 +48,12 @@ BEGIN
      WHERE f.group_id = ANY (p_groups) AND starts_with(b.key, p_prefix) AND p_source IN ('', b.source);
 END $$;
 
--- Returns the newest letters and the oldest letter of each bucket in p_groups.
+-- Returns the newest letters and the oldest letter of each bucket in p_groups. The result is_partial is true if the
+-- letter's bucket may have more letters than were returned.
 --
--- is_partial: the letter's bucket may have more letters than were returned.
+-- p_source, p_prefix, p_max_buckets: see deadletters_list_wait_buckets.
+-- p_sample_size: the number of letters to divide among the buckets. Each bucket can return at least two.
+-- p_max_type_length: the length to which the returned message types are truncated.
 CREATE FUNCTION deadletters_sample_waits(
     p_groups uuid[], p_source text, p_prefix text, p_sample_size integer, p_max_buckets integer, p_max_type_length integer
 ) RETURNS TABLE (

@@ -1,8 +1,11 @@
--- Convert letters to and from the lines of a retention archive. See triage/letters/services/retention.py.
+-- Export letters to a retention archive before they are deleted, and restore them from it. An archive has one line of
+-- JSON for each letter. See triage/letters/services/retention.py.
 
--- Returns one line of JSON for each letter in p_dead_letters, with p_version and its rows by table name.
--- The notes include those on the letter's subjects, which are deleted with a subject's last letter.
--- Locks: none. The caller has locked the letters.
+-- Returns the archive line of each letter in p_dead_letters. A line is an object that maps table names to the letter's
+-- rows in those tables. It also has the archive's format version, p_version.
+--
+-- The notes on the letter's subjects are included, because they are deleted with a subject's last letter.
+-- Takes no locks. The caller has locked the letters.
 CREATE FUNCTION deadletters_archive_letters(p_dead_letters uuid[], p_version integer)
 RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT l.dead_letter_id, jsonb_build_object(
@@ -26,7 +29,8 @@ RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off
      WHERE l.dead_letter_id = ANY (p_dead_letters)
 $$;
 
--- Inserts one archived row. Keys that are not columns are ignored, and columns without a value get their default.
+-- Inserts the archived row p_row into the table p_table. Keys that are not columns are ignored, and columns without a
+-- value get their default.
 --
 -- p_columns: {table: {column: value}}, with the values that Django, rather than the database, gives to a new row.
 -- Returns false if p_skip_conflict is set and the row conflicts with another. Locks: only the new row.
@@ -38,7 +42,9 @@ DECLARE
     v_values text;
     v_count integer;
 BEGIN
-    -- An archive has the same null for SQL and JSON. In a required column, it is a JSON null or stands for the default.
+    -- List the columns to insert, and an expression for each. An archive writes SQL NULL and JSON null alike. In a NOT
+    -- NULL jsonb column, null is restored as a JSON null. Any other NOT NULL column with a null is left out, and gets
+    -- its default.
     SELECT string_agg(quote_ident(a.attname), ', '),
            string_agg(CASE WHEN a.attnotnull AND a.atttypid = 'jsonb'::regtype THEN format('$1 -> %L', a.attname)
                            ELSE quote_ident(a.attname) END, ', ')
@@ -57,10 +63,12 @@ BEGIN
     RETURN v_count > 0;
 END $$;
 
--- Inserts the letter of one archive line, and returns its id. Returns NULL if its id or its message already has a letter.
--- Occurrences, tokens and notes get new ids, because the archive may come from another database. Tokens get new secrets.
+-- Restores the letter of the archive line p_line, with its related rows. Occurrences, tokens and notes get new ids,
+-- because the archive may come from another database. Tokens also get new secrets.
 --
--- p_columns: see deadletters_restore_row. Locks: only the new rows.
+-- p_columns: see deadletters_restore_row.
+-- Returns the letter's id, or NULL if a letter with that id or for the same message already exists.
+-- Locks: only the new rows.
 CREATE FUNCTION deadletters_restore_letter(p_line jsonb, p_columns jsonb) RETURNS uuid LANGUAGE plpgsql AS $$
 DECLARE
     v_row jsonb;

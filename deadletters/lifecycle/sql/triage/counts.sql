@@ -1,11 +1,18 @@
--- Exact letter counts per group and subject, without contention between writers.
+-- Keep exact counts of letters for each group and subject, without making writers wait for each other.
 --
--- Statement-level triggers append deltas in the writer's transaction, so no two writers update the same row. A
--- periodic roll-up adds the deltas to the counts. Readers sum the counts and the pending deltas in one statement.
+-- 1. Triggers insert *deltas* in the writer's transaction. A delta is a row that says how much to add to a count, so no
+--    two writers update the same row.
+-- 2. A periodic job, the *roll-up*, adds the deltas to the counts and deletes them. It also creates and updates the
+--    groups.
+-- 3. Readers sum the counts and the pending deltas in one statement, as the views at the end do.
 --
--- Loading a fixture, which has its own counts, sets `deadletters.counted` to disable the insert triggers.
--- Transition tables have no statistics, so the LIMITs in the triggers force one index lookup per letter.
+-- In a group's delta, n is the change in the number of letters, and occurrence_count is the change in the number of
+-- failures, which the trend charts show.
+--
+-- A fixture has its own counts, so loading one sets `deadletters.counted` to disable the insert triggers. The triggers'
+-- transition tables (old_rows and new_rows) have no statistics, so a LIMIT forces one index lookup per letter.
 
+-- Trigger: inserts the deltas for new letters, each of which adds one letter and one failure.
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition,
@@ -22,9 +29,10 @@ CREATE TRIGGER deadletters_count_inserted AFTER INSERT ON wh_dead_letters
     WHEN (current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')
     EXECUTE FUNCTION deadletters_count_inserted();
 
--- Move updated letters from their old counts to their new ones. A refingerprinted letter takes its latest occurrence
--- to the new fingerprint's trend. JIT is off because the planner overestimates an unanalyzed subjects table and would
--- spend a second compiling.
+-- Trigger: checks that each change of status is allowed, and inserts the deltas that move updated letters from their
+-- old counts to their new ones.
+--
+-- JIT is off because the planner overestimates an unanalyzed subjects table, and would spend a second compiling.
 CREATE FUNCTION deadletters_count_updated() RETURNS trigger LANGUAGE plpgsql SET jit = off AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM new_rows) THEN  -- Every move runs an UPDATE, which usually matches no rows.
@@ -36,6 +44,8 @@ BEGIN
               WHERE o.recovery_status IS DISTINCT FROM w.recovery_status) AS change(from_status, event, to_status)
       WHERE num_nulls(change.from_status, change.to_status) = 0;
     WITH changed AS (
+        -- The letters in which a counted column has changed. "refingerprinted" means that the same failure has a new
+        -- fingerprint.
         SELECT w.dead_letter_id, w.dead_lettered_at, w.generation,
                w.occurrence_count > o.occurrence_count AS failed_again,
                w.occurrence_count = o.occurrence_count AND (w.error_fingerprint, w.error_fingerprint_version)
@@ -53,20 +63,24 @@ BEGIN
                (w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
                 w.operator_disposition, w.next_recovery_at IS NULL, w.occurrence_count)
     ), adjustments AS (
+        -- Subtract each letter from its old count.
         SELECT c.old_fingerprint AS fingerprint, c.old_version AS version, c.old_source AS source_table,
                c.old_status AS recovery_status, c.old_disposition AS operator_disposition, c.was_scheduled AS is_scheduled,
                -1 AS n, 0 AS occurrence_count, NULL::timestamptz AS minute, '' AS generation, NULL::timestamptz AS seen_at
           FROM changed c
         UNION ALL
+        -- Add it to its new count.
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
                c.operator_disposition, c.is_scheduled, 1, 0, NULL, '', NULL
           FROM changed c
         UNION ALL
+        -- Add a new or refingerprinted failure to the trend.
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
                c.operator_disposition, c.is_scheduled, 0, 1, date_trunc('minute', c.dead_lettered_at, 'UTC'),
                left(c.generation, 200), c.dead_lettered_at
           FROM changed c WHERE c.failed_again OR c.refingerprinted
         UNION ALL
+        -- Subtract a refingerprinted failure from the old fingerprint's trend.
         SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, c.was_scheduled, 0, -1,
                date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.old_generation, 200), NULL
           FROM changed c WHERE c.refingerprinted
@@ -79,6 +93,7 @@ BEGIN
          GROUP BY 1, 2, 3, 4, 5, 6, 9, 10
         HAVING sum(n) <> 0 OR sum(occurrence_count) <> 0
     )
+    -- If the status has changed, also move the letter between the counts of each of its subjects.
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT s.subject_key, min(s.type), min(s.id), v.status, sum(v.n), max(c.dead_lettered_at)
       FROM changed c
@@ -94,8 +109,8 @@ END $$;
 CREATE TRIGGER deadletters_count_updated AFTER UPDATE ON wh_dead_letters
     REFERENCING OLD TABLE AS old_rows NEW TABLE AS new_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_updated();
 
--- Subtract deleted letters, and delete their occurrences and subjects. Those tables have no foreign key, because
--- checking it would account for a third of the cost of a move.
+-- Trigger: subtracts deleted letters from the counts, and deletes their occurrences and subjects. Those tables have no
+-- foreign key to the letters, because checking it would account for a third of the cost of dead-lettering a message.
 CREATE FUNCTION deadletters_count_deleted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, n)
@@ -118,8 +133,10 @@ END $$;
 CREATE TRIGGER deadletters_count_deleted AFTER DELETE ON wh_dead_letters
     REFERENCING OLD TABLE AS old_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_deleted();
 
--- Count inserted and deleted subjects under their letter's current status. Subjects are never updated.
--- Locks: the letters FOR SHARE in ID order, so that their status cannot change before the commit.
+-- Trigger: inserts the deltas for inserted or deleted subjects, under their letter's current status. Subjects are never
+-- updated.
+--
+-- Locks: the letters FOR SHARE in id order, so that their status cannot change before the commit.
 CREATE FUNCTION deadletters_count_subjects() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
@@ -139,8 +156,10 @@ CREATE TRIGGER deadletters_subjects_inserted AFTER INSERT ON deadletters_subject
 CREATE TRIGGER deadletters_subjects_deleted AFTER DELETE ON deadletters_subjects
     REFERENCING OLD TABLE AS changed_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_subjects();
 
--- Record the first failure of each source in its group's current regression. p_failures has the `last` failure of each
--- fingerprint and source in one roll-up.
+-- For groups that have regressed (failed again after being resolved), records when each source first failed in the
+-- current regression.
+--
+-- p_failures: array of {source_table, fingerprint, version, last}, where `last` is the latest failure in this roll-up.
 -- Locks: none beyond those of the roll-up.
 CREATE FUNCTION deadletters_mark_regressed_sources(p_failures jsonb) RETURNS void LANGUAGE sql AS $$
     UPDATE deadletters_fingerprint_sources s SET regressed_at = e.last
@@ -151,9 +170,9 @@ CREATE FUNCTION deadletters_mark_regressed_sources(p_failures jsonb) RETURNS voi
        AND g.state = 'regressed' AND e.last >= g.state_at AND (s.regressed_at IS NULL OR s.regressed_at < g.state_at)
 $$;
 
--- Apply up to p_limit deltas to the group counts and trends, and create a group for each new fingerprint of version
--- p_min_version or later. A group regresses if a letter fails after it was resolved, or on the build that was meant
--- to fix it or a later one.
+-- Applies up to p_limit deltas to the group counts and trends, and creates a group for each new fingerprint of version
+-- p_min_version or later. It also marks groups as regressed. A group regresses if a letter fails after the group was
+-- resolved, or fails on a build that should include the group's fix.
 --
 -- Returns the number of deltas applied, or 0 if another roll-up or a regrouping is in progress.
 -- Locks: a transaction-level advisory lock, the counts in key order, then the groups.
@@ -165,8 +184,11 @@ BEGIN
     IF NOT pg_try_advisory_xact_lock(hashtext('deadletters_roll_up_groups')) THEN
         RETURN 0;
     END IF;
+    -- 1. Delete the oldest deltas, and add them to each table of counts and trends. v_fingerprints gets a summary for
+    --    each fingerprint and source, which the later steps use.
     WITH deltas AS (
-        -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is empty.
+        -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is
+        -- empty.
         DELETE FROM deadletters_group_deltas
          WHERE id <= (SELECT max(id) FROM (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit) batch)
         RETURNING *, date_trunc('hour', minute, 'UTC') AS hour
@@ -236,6 +258,7 @@ BEGIN
     )
     SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_fingerprints, v_applied FROM per_source s;
 
+    -- 2. Create a group for each fingerprint that has none, with the newest letter as its sample.
     WITH ungrouped AS (
         SELECT gen_random_uuid() AS group_id, e.fingerprint, e.version, e.first, e.last, l.*
           FROM (SELECT fingerprint, version, min(first) AS first, max(last) AS last
@@ -258,16 +281,19 @@ BEGIN
     )
     INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id) SELECT fingerprint, version, group_id FROM ungrouped;
 
+    -- 3. Update each affected group: its times and any regression (from the subquery s), and its totals (from n).
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
            letters = n.letters, open_letters = n.open, is_finished = n.unfinished = 0,
            state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
            state_at = coalesce(s.regressed_at, g.state_at),
-           -- A delta has only the last failure of its minute.
+           -- A delta has only the last failure of its minute, so the first failure may be up to a minute earlier.
            regressed_after = CASE WHEN s.regressed_at IS NULL THEN g.regressed_after
                                   ELSE greatest(g.state_at, s.first - interval '1 minute') END,
            row_version = g.row_version + CASE WHEN s.regressed_at IS NULL THEN 0 ELSE 1 END
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
+                   -- regressed_at is set if a failure is later than the group's resolution. For a group that is fixed
+                   -- in a build, only the failures on builds that include the fix count.
                    min(e.last) FILTER (WHERE r.state_at < CASE r.state
                        WHEN 'resolved' THEN e.last
                        WHEN 'fixed' THEN (
@@ -293,6 +319,7 @@ BEGIN
             WHERE f.group_id = s.group_id) n
      WHERE g.group_id = s.group_id;
 
+    -- 4. Note which sources have regressed, and replace the samples whose letters have been deleted.
     PERFORM deadletters_mark_regressed_sources(v_fingerprints);
     PERFORM deadletters_replace_samples(ARRAY(
         SELECT f.group_id FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint)
@@ -300,8 +327,9 @@ BEGIN
     RETURN coalesce(v_applied, 0);
 END $$;
 
--- Delete the counts and deltas of those of p_keys that have no letters, because these rows contain the subject's id.
--- One statement sees the letters and their deltas at the same time, so the deleted rows add up to zero.
+-- Deletes the counts and deltas of the subjects in p_keys that have no letters left. Those rows contain the subject's
+-- id, which must not outlive its letters. A single statement reads the subjects and deletes the rows, so the deleted
+-- rows add up to zero.
 --
 -- Locks: the advisory lock of the roll-up, then the counts. It does nothing if a roll-up is in progress.
 CREATE FUNCTION deadletters_forget_subjects(p_keys uuid[]) RETURNS void LANGUAGE plpgsql AS $$
@@ -330,7 +358,8 @@ BEGIN
         RETURN 0;
     END IF;
     WITH deltas AS (
-        -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is empty.
+        -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is
+        -- empty.
         DELETE FROM deadletters_subject_deltas
          WHERE id <= (SELECT max(id) FROM (SELECT id FROM deadletters_subject_deltas ORDER BY id LIMIT p_limit) batch)
         RETURNING *
@@ -347,7 +376,8 @@ BEGIN
     RETURN v_applied;
 END $$;
 
--- The counts and their pending deltas. Only a sum of these rows is a number of letters.
+-- The rows of the group counts together with the pending deltas. Sum n to get a number of letters, because a single row
+-- may be only a delta.
 CREATE VIEW deadletters_group_counters AS
     SELECT fingerprint, version, source_table, recovery_status, operator_disposition, is_scheduled, n
       FROM deadletters_group_counts

@@ -1,10 +1,15 @@
--- Saves a new payload version and makes it the letter's current payload. The first edit saves the original as version 1.
+-- Save an operator's edit of a letter's payload. Every version of the payload is kept in deadletters_payload_versions.
+
+-- Saves a new payload version and makes it the letter's current payload. The first edit also saves the original as
+-- version 1.
 --
--- A restored version keeps its message id. An edit always gets a new id, which the letter adopts when it is recovered.
--- Reusing the id of an identical version would tell an editor that they had guessed a masked value.
+-- An edit always gets a new message id, which the letter adopts when it is recovered. Reusing the id of an identical
+-- version would tell the editor that they had guessed a masked value. A restored version keeps its message id.
 --
--- Arguments: p_event_data, p_raw and p_bytes are the new JSON, its exact bytes if jsonb cannot represent them, and its
---   size. If p_version is not NULL, that version is copied instead.
+-- p_event_data: the new JSON.
+-- p_raw, p_bytes: its exact bytes if jsonb cannot represent them, and its size.
+-- p_version: an earlier version to restore instead, or NULL for an edit.
+-- p_editor, p_reason: who made the change, and why.
 -- Returns the new version number. Raises no_data_found if the letter or p_version does not exist.
 -- Locks: the letter. The caller locks it first, and checks that it may be edited.
 CREATE FUNCTION deadletters_save_payload(

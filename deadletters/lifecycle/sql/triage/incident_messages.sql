@@ -1,8 +1,9 @@
--- Read the current state of an incident's messages, for alerts/incidents/reading.py. These functions take no locks.
+-- Read the current state of the messages of an incident (one wave of an error), so that alerts/incidents/reading.py can
+-- decide whether to alert. Each message is either still queued in {{work}}, or has become a letter, or has finished.
 --
--- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+-- These functions take no locks. docs/sql.md explains the placeholders and the planner workarounds.
 
--- Counts the due messages that follow p_position in a stream, up to p_limit.
+-- Returns how many due messages wait behind the position p_position in a stream. It reads at most p_limit messages.
 CREATE FUNCTION deadletters_count_blocked_{{work}}(
     p_queue text, p_stream_id uuid, p_position bigint, p_now timestamptz, p_limit integer
 ) RETURNS bigint LANGUAGE plpgsql STABLE STRICT{{by_key}} SET enable_bitmapscan = off AS $$
@@ -13,13 +14,20 @@ BEGIN
                      ORDER BY w.position LIMIT p_limit) later);
 END $$;
 
--- Sums up the p_limit messages of an incident that follow the row p_after. Each result is a Cohort (facts.py).
+-- Reads the next p_limit messages of the incident p_incident, after the row p_after of deadletters_incident_messages.
+-- Returns one row for each *cohort*: the messages that have the same state and error. Cohort and State in
+-- alerts/incidents/facts.py describe most of the columns. The others are:
+--     sample_ids: the ids of the newest and the oldest letter or queued message.
+--     finished_row_ids: the rows whose messages have finished.
+--     last_row_id: the last row that was read for the cohort.
 --
--- One statement reads both the queue and the letters, so a message that is just being dead-lettered is seen exactly once.
--- A message that is in neither table has succeeded, or its letter has been deleted.
+-- One statement reads both the queue and the letters, so a message that is just being dead-lettered is seen exactly
+-- once. A message that is in neither table has succeeded, or its letter has been deleted.
 --
--- p_report_after, p_emergency_size: REPORT_AFTER and EMERGENCY_SIZE of rules.py. p_grace: GRACE_PERIOD of reading.py.
--- sample_ids: the newest and the oldest letter or queued message.
+-- p_rule: the incident's alert rule.
+-- p_report_after: how long a queued message must fail before it is reported (REPORT_AFTER).
+-- p_emergency_size: the number of letters or blocked messages that makes an emergency (EMERGENCY_SIZE).
+-- p_grace: how long a letter counts as waiting after it was released or redelivered (GRACE_PERIOD).
 CREATE FUNCTION deadletters_read_incident_{{work}}(
     p_rule bigint, p_incident uuid, p_after bigint, p_limit integer, p_now timestamptz,
     p_report_after interval, p_emergency_size integer, p_grace interval
@@ -54,6 +62,7 @@ BEGIN
              WHERE n.rule_id = p_rule AND n.incident_id = p_incident AND n.id > p_after
              ORDER BY n.rule_id, n.incident_id, n.id LIMIT p_limit) n
       LEFT JOIN LATERAL (
+           -- queued: the message, if it is still in its queue. c is the circuit breaker of its outbox destination.
            SELECT CASE WHEN w.scheduled_for >= {{stopped_until}} THEN 'held'
                        WHEN c.failures > 0 THEN 'failing'
                        WHEN w.failing_since IS NULL THEN 'waiting'
@@ -71,6 +80,7 @@ BEGIN
             WHERE w.processed_at IS NULL AND w.dead_letter_id IS NULL  -- The letter of a recovery has its state.
             LIMIT 1) queued ON true
       LEFT JOIN LATERAL (
+           -- letter: otherwise, the message's letter.
            SELECT CASE WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} AND l.redelivered_at > p_now - p_grace THEN 'waiting'
                        WHEN l.recovery_status NOT IN (
                             {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}) THEN 'finished'
@@ -87,6 +97,7 @@ BEGIN
                   SELECT d.dead_letter_id FROM wh_dead_letters d WHERE d.source_id = n.message_id AND d.source_table || '' = '{{work}}'))
             LIMIT 1) letter ON true
       LEFT JOIN LATERAL (
+           -- block: the stream that the letter blocks, if any.
            SELECT b.stream_id, deadletters_count_blocked_{{work}}(b.queue, b.stream_id, b.position, p_now, p_emergency_size) AS blocked_messages
              FROM queues_stream_blocks b WHERE letter.stream_id IS NOT NULL AND b.dead_letter_id = letter.id LIMIT 1) block ON true
      CROSS JOIN LATERAL (SELECT coalesce(queued.failing_since, n.first_failed_at)) AS began(at)

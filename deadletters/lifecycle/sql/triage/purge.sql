@@ -1,3 +1,6 @@
+-- Permanently delete (*purge*) letters. The function deadletters_purge does the work. The views before it find the
+-- letters that a *legal hold* protects from deletion.
+
 -- The fingerprints of the groups under a legal hold, including a hold on a group that was merged into them.
 CREATE VIEW deadletters_held_fingerprints AS
     SELECT f.fingerprint, f.version FROM deadletters_legal_holds h
@@ -20,8 +23,9 @@ CREATE VIEW deadletters_legally_held AS
       JOIN deadletters_legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
      WHERE h.lifted_at IS NULL;
 
--- The letters that a legal hold may cover once the subject rules have seen them, or once they are in their final group.
+-- The letters that are not yet known to be under a legal hold, but may turn out to be. They must not be purged yet.
 CREATE VIEW deadletters_possibly_held AS
+    -- The current subject rules have not seen the letter, and could find a subject of a type that has a legal hold.
     SELECT e.dead_letter_id FROM deadletters_search_entries e
      WHERE e.subjects_version <> (
            SELECT deadletters_rules_version(max(s.digest), max(s.subject_types)) FROM deadletters_subject_settings s)
@@ -30,10 +34,12 @@ CREATE VIEW deadletters_possibly_held AS
            UNION ALL
            SELECT unnest(s.subject_types) FROM deadletters_subject_settings s))
     UNION ALL
+    -- The letter's fingerprint is about to be replaced, which may move it to a group with a legal hold.
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text)
        AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > l.error_fingerprint_version)
     UNION ALL
+    -- The letter's fingerprint may replace one with a legal hold. `site` is NULL until that has been checked.
     SELECT l.dead_letter_id FROM wh_dead_letters l
      WHERE l.error_fingerprint_version > 2 AND EXISTS (SELECT FROM deadletters_held_fingerprints)
        AND EXISTS (SELECT FROM deadletters_failure_groups g WHERE g.upgraded_at IS NOT NULL)
@@ -48,8 +54,9 @@ CREATE VIEW deadletters_possibly_held AS
 --   stream is unblocked; otherwise that letter is skipped.
 -- Returns: one row per id. The outcome is 'purged', or the reason for skipping the letter: 'recovering', 'legal_hold',
 --   'rules_pending' (see deadletters_possibly_held), 'blocks_stream' or 'gone'.
--- Locks, in order: the legal holds and subject rules (so that none is added meanwhile), the letters by id, their streams,
---   their dependent rows, the notes on their subjects by id, the counts of those subjects, and groups without waiting.
+-- Locks, in order: the legal holds and subject rules (so that none is added meanwhile), the letters by id, their
+--     streams, their dependent rows, the notes on their subjects by id, the counts of those subjects, and groups
+--     without waiting.
 CREATE FUNCTION deadletters_purge(
     p_dead_letters uuid[], p_unblock_streams boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (dead_letter_id uuid, outcome text) LANGUAGE plpgsql AS $$
@@ -64,6 +71,7 @@ BEGIN
     LOCK TABLE deadletters_legal_holds, deadletters_subject_rules IN SHARE MODE;
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
 
+    -- 1. Find the streams that these letters block.
     SELECT coalesce(jsonb_agg(jsonb_build_object(
                'queue', s.queue, 'stream_id', s.stream_id, 'held_by', l.dead_letter_id) ORDER BY s.queue, s.stream_id), '[]')
       INTO v_blocks
@@ -73,6 +81,7 @@ BEGIN
                 OR EXISTS (SELECT FROM queues_stream_blocks b WHERE b.dead_letter_id = l.dead_letter_id))
      WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> {{RecoveryStatus.RECOVERING}};
 
+    -- 2. Decide the outcome for each letter.
     WITH on_legal_hold AS (
         SELECT DISTINCT h.dead_letter_id FROM deadletters_legally_held h WHERE h.dead_letter_id = ANY (p_dead_letters)
     )
@@ -92,6 +101,7 @@ BEGIN
     v_purged := ARRAY(SELECT o.key::uuid FROM jsonb_each_text(coalesce(v_outcomes, '{}')) AS o
                        WHERE o.value = 'purged' ORDER BY o.key::uuid);
 
+    -- 3. Unblock the streams of the letters to purge, and delete those letters with their dependent rows.
     PERFORM queues_unblock_streams(
         (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_blocks) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
@@ -110,11 +120,12 @@ BEGIN
     DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);
-    -- Items outlive their letters, but a hash of the arguments must not.
+    -- A run's items outlive their letters. Clear call_id, which is a hash of the task's arguments.
     UPDATE deadletters_recovery_items i SET call_id = NULL WHERE i.dead_letter_id = ANY (v_purged) AND i.call_id IS NOT NULL;
     DELETE FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_purged);
 
-    -- If two transactions purge a subject's last letters, the lock makes the second see that none is left.
+    -- 4. Clean up the subjects and groups. If two transactions purge a subject's last letters, the lock on its notes
+    --    makes the second transaction see that no letter is left.
     PERFORM 1 FROM deadletters_notes n WHERE n.subject_key = ANY (v_subject_keys) ORDER BY n.id FOR UPDATE;
     DELETE FROM deadletters_notes n
      WHERE n.subject_key = ANY (v_subject_keys) AND n.subject_key <> ALL (v_queued_keys)

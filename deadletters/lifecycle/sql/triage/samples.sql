@@ -1,12 +1,18 @@
--- Replace what a group has copied from its sample letter, once that letter is gone.
+-- Replace the sample of a failure group after the sample letter has been deleted (purged).
+--
+-- A group copies its title and example error from one of its letters, the *sample letter*. That text must not outlive
+-- the letter. Start reading at deadletters_replace_samples.
 
--- The sample of a group that has no letters left.
+-- Returns the text that replaces the sample of a group that has no letters left.
 CREATE FUNCTION deadletters_purged_sample() RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT 'The sample letter was purged'
 $$;
 
--- Returns the title of a group that has no letters left: its exception type, or else neutral text. A message such as
--- "Ann: no such user" is titled with its first word too, so a type needs the usual suffix or a stack trace.
+-- Returns the title for a group that has no letters left: the exception type in p_title, or else neutral text.
+--
+-- The regular expression matches a title such as "KeyError" or "HTTPError [503]". However, the error "Ann: no such
+-- user" has the title "Ann", which is not a type. So the name is kept only if it ends in Error or Exception, or if the
+-- group has a code location (p_location) from a stack trace.
 CREATE FUNCTION deadletters_purged_title(p_title text, p_location text)
 RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN t.name ~ '(Error|Exception)$' OR (t.name IS NOT NULL AND p_location <> '') THEN t.name
@@ -14,11 +20,15 @@ RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
       FROM substring(p_title FROM '^([A-Z][\w$]+)(?: \[.*\])?$') AS t(name)
 $$;
 
--- Gives each of p_groups whose sample letter is gone its newest letter as the sample, or neutral text if it has none.
--- The groups that were merged into it get neutral text.
+-- Replaces the sample of each group in p_groups whose sample letter no longer exists. The new sample is the group's
+-- newest letter, or neutral text if it has no letters.
 --
--- Locks: the groups and their aliases, skipping locked ones, because other writers lock groups before letters. The
--- roll-up of the purge, or else the cleanup task, catches up with those.
+-- An *alias* keeps a snapshot of a group that was merged into another. A deleted sample in a snapshot always becomes
+-- neutral text.
+--
+-- Locks: the groups and their aliases. It skips locked ones, because other writers lock groups before letters, and
+-- waiting could deadlock. The next roll-up of the counts (counts.sql), or else the cleanup task, handles the skipped
+-- ones.
 CREATE FUNCTION deadletters_replace_samples(p_groups uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     WITH outdated AS (
@@ -42,7 +52,7 @@ BEGIN
                    WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
                    ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) l
             WHERE f.group_id = o.group_id
-            -- A merged group keeps its own error for as long as it has letters.
+            -- Prefer the group's own fingerprints to those of the groups that were merged into it.
             ORDER BY EXISTS (SELECT FROM deadletters_group_aliases a
                               WHERE a.group_id = o.group_id AND a.snapshot -> 'fingerprints'
                                     @> jsonb_build_array(jsonb_build_array(f.fingerprint, f.version))),

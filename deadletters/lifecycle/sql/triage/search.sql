@@ -1,6 +1,13 @@
--- Reset a stored view whenever its original changes. `deadletters.triage.letters.search` then masks the original again.
+-- Triggers that keep the search data of letters and groups up to date.
+--
+-- Search reads a masked copy of each letter, which is its *search entry* in deadletters_search_entries. A group's
+-- masked copy is its column search_text. These triggers only clear a copy when its original changes. Python code in
+-- triage/letters/search then masks the original again.
+--
 -- Lock order: a letter, then its search entry.
 
+-- Trigger: creates an empty search entry for each new letter, or clears an existing one. arrival/subjects.sql explains
+-- the values of subjects_version.
 CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_search_entries AS e (dead_letter_id) SELECT dead_letter_id FROM new_letters
@@ -13,6 +20,7 @@ END $$;
 CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
     REFERENCING NEW TABLE AS new_letters FOR EACH STATEMENT EXECUTE FUNCTION deadletters_add_search_entries();
 
+-- Trigger: clears the search entry of a letter whose error or contents are updated.
 CREATE FUNCTION deadletters_reset_search_entry() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_search_entries AS e (dead_letter_id) VALUES (NEW.dead_letter_id)
@@ -22,14 +30,15 @@ BEGIN
            has_unnamed_arguments = NULL, subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
     RETURN NULL;
 END $$;
--- The source and the message type choose the decoder. The values are not compared, because that would make a move read
--- both payloads.
+-- source_table and message_type are listed because they select the payload's decoder. The trigger does not check
+-- whether the values really differ, because it would have to read the old and the new payload.
 CREATE TRIGGER deadletters_reset_search_entry
     AFTER UPDATE OF error_text, message_type, source_table, envelope, envelope_raw, metadata ON wh_dead_letters
     FOR EACH ROW
     EXECUTE FUNCTION deadletters_reset_search_entry();
 
--- This replaces a foreign key, whose per-row check would slow down every move.
+-- Trigger: deletes the search entries of deleted letters. It replaces a foreign key, whose check of each row would slow
+-- down dead-lettering.
 CREATE FUNCTION deadletters_delete_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM deadletters_search_entries WHERE dead_letter_id = ANY (ARRAY(SELECT dead_letter_id FROM old_letters));
@@ -38,7 +47,8 @@ END $$;
 CREATE TRIGGER deadletters_delete_search_entries AFTER DELETE ON wh_dead_letters
     REFERENCING OLD TABLE AS old_letters FOR EACH STATEMENT EXECUTE FUNCTION deadletters_delete_search_entries();
 
--- The columns are _GROUP_FIELDS in `deadletters.triage.letters.search`.
+-- Trigger: clears a group's search_text when a searchable column is updated. The trigger's columns must match
+-- _GROUP_FIELDS in triage/letters/search.
 CREATE FUNCTION deadletters_reset_group_search() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.search_text := NULL;

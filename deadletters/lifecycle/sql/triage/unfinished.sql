@@ -1,13 +1,23 @@
--- Count the unfinished letters of groups by who acts next, from the counters and without deciding any letter. Start
--- reading at deadletters_count_unfinished. These functions take no locks.
+-- Count the unfinished (open, held or recovering) letters of each group by who acts next. The answer is a DecisionKind:
+--     'automatic':    a policy or a run will send the letters, or has already done so.
+--     'needs_person': the letters need an operator's attention.
+--     'set_aside':    an operator has held, muted or paused them.
+--
+-- deadletters_decide gives that answer for single letters. These functions derive it from the counters in counts.sql
+-- instead, without deciding any letter. Start reading at deadletters_count_unfinished. Nothing here takes locks.
+--
+-- A *policy's run* sends the due letters of one group and source. Other runs have a fixed set of letters. p_is_enabled
+-- always says whether the recovery schedule is enabled.
 
--- Returns the started runs that have letters left to send. kind: the DecisionKind of the letters that wait in the run.
+-- Returns the runs that have been started and have not ended. The result `kind` is the DecisionKind of the letters that
+-- wait in the run, and is_by_policy is true for a policy's run.
 CREATE FUNCTION deadletters_list_started_runs(p_is_enabled boolean)
 RETURNS TABLE (
     run_id uuid, kind text, is_by_policy boolean, includes_held boolean, group_id uuid, source text, waiting_since timestamptz,
     is_build_retry boolean
 ) LANGUAGE sql STABLE AS $$
     SELECT r.run_id,
+           -- A run has a pause_reason only if it has paused itself. Otherwise an operator has paused it.
            CASE WHEN r.state = 'paused' AND r.pause_reason = '' THEN 'set_aside'
                 WHEN r.state = 'paused' OR r.kind = 'build_retry' AND NOT p_is_enabled THEN 'needs_person'
                 ELSE 'automatic' END,
@@ -17,8 +27,12 @@ RETURNS TABLE (
      WHERE r.state IN ('preparing', 'ready', 'running', 'paused') AND r.starts_at IS NOT NULL AND r.stop_reason = ''
 $$;
 
--- Counts the letters that wait in runs other than the policies', by the columns of the counters. Such a run can have any
--- part of any group, and skips a letter that has changed. Beyond the limits, letters count as if they were in no run.
+-- Counts the letters with one of p_fingerprints that wait in runs other than policies' runs. Returns the columns of
+-- deadletters_group_counters, followed by the run and its DecisionKind.
+--
+-- The counters cannot give these numbers, because such a run can have any part of any group, and skips the letters that
+-- have changed. So the function reads the runs' items: at most 20,000 for each run, and 50,000 in all. Any further
+-- letters count as if they were in no run.
 CREATE FUNCTION deadletters_count_run_letters(p_fingerprints varchar[], p_is_enabled boolean)
 RETURNS TABLE (
     fingerprint varchar, version smallint, source_table text, recovery_status integer, operator_disposition integer,
@@ -50,10 +64,11 @@ RETURNS TABLE (
       FROM letters GROUP BY 1, 2, 3, 4, 5, 6, 8, 9
 $$;
 
--- Returns the groups that need attention although automation has their letters. source: '' for all of their sources.
---
--- These are the current groups of the oldest letters of each outage that has become an emergency. If no rule watches a whole
--- source, they are the groups in which the policies have had no success for the default time.
+-- Returns the groups that need attention because automatic recovery is taking too long, each with the affected source
+-- ('' for all). A group is overdue in either of these cases:
+--   - An outage has become an emergency, and the group has one of the incident's 1,000 oldest messages.
+--   - No alert rule watches the whole source, and the group's policy's run has waited DEFAULT_OUTAGE_MINUTES for a
+--     success.
 CREATE FUNCTION deadletters_list_overdue_groups(p_now timestamptz) RETURNS TABLE (group_id uuid, source text)
 LANGUAGE sql STABLE SET enable_nestloop = on AS $$  -- Its lookups need the nested loops that deadletters_count_unfinished disables.
     WITH rules AS (SELECT * FROM deadletters_alert_rules WHERE kind = 'incident' AND is_enabled)
@@ -73,10 +88,14 @@ LANGUAGE sql STABLE SET enable_nestloop = on AS $$  -- Its lookups need the nest
        AND NOT EXISTS (SELECT FROM rules r WHERE r.source IN ('', run.source) AND r.message_type = '' AND r.scope <> 'new')
 $$;
 
--- Counts the open, held and recovering letters of p_groups by their DecisionKind. See triage/groups/queries/unfinished.py.
+-- Counts the unfinished letters of groups, and returns one row for each group and DecisionKind. See
+-- triage/groups/queries/unfinished.py.
 --
--- p_groups: NULL for all. p_source: the only source to count, or ''. p_is_enabled: the recovery schedule is enabled.
--- It uses hash joins, because nested loops would be quadratic while the statistics are from before a burst.
+-- p_groups: the groups, or NULL for all.
+-- p_source: the only source to count, or '' for all.
+--
+-- Nested loops are disabled, because they would take quadratic time while the statistics are from before a burst of
+-- failures.
 CREATE FUNCTION deadletters_count_unfinished(p_groups uuid[], p_source text, p_now timestamptz, p_is_enabled boolean)
 RETURNS TABLE (
     group_id uuid, kind text, last_seen_at timestamptz, letters bigint, open_letters bigint, sources text[],
@@ -88,7 +107,8 @@ BEGIN
     RETURN QUERY
     WITH groups AS MATERIALIZED (
         SELECT f.fingerprint, f.version, g.group_id, g.last_seen_at, g.muted_until, g.muted_sources,
-               -- Once a hold has been copied to the letters, the counters tell which of them have been released.
+               -- has_new_hold: a job is still copying the group's hold to its letters, so the counters do not show it
+               --     yet.
                g.held_sources, g.held_at IS NOT NULL AND g.group_id IN (
                    SELECT j.group_id FROM deadletters_policy_update_jobs j) AS has_new_hold
           FROM deadletters_failure_groups g JOIN deadletters_group_fingerprints f USING (group_id)
@@ -106,6 +126,7 @@ BEGIN
         UNION ALL
         SELECT * FROM in_runs
     ), by_source AS (
+        -- Choose the kind for each row of the counters. `gate` is the policy's run of the group and source.
         SELECT g.group_id, g.last_seen_at, c.source_table,
                coalesce(c.run_id, CASE WHEN c.is_scheduled THEN gate.run_id END) AS run_id,
                deadletters_is_muted(g.muted_until, g.muted_sources, ARRAY[c.source_table], p_now) AS is_muted,
@@ -127,6 +148,7 @@ BEGIN
     ), overdue AS (
         SELECT o.group_id, array_agg(o.source) AS sources FROM deadletters_list_overdue_groups(p_now) o GROUP BY 1
     )
+    -- Add up the sources. Overdue letters need attention after all, and muted ones do not.
     SELECT s.group_id,
            CASE WHEN o.group_id IS NOT NULL THEN 'needs_person'
                 WHEN s.is_muted AND s.kind = 'needs_person' THEN 'set_aside'
