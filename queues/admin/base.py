@@ -69,11 +69,14 @@ class ReadOnlyAdmin(_Admin):
         super().__init__(model, admin_site)
         # On a read-only page, Django would ignore the texts of the fields that a form declares.
         fields = self.form.base_fields.items()
-        self.labels = {**{name: field.label for name, field in fields if field.label}, **self.labels}
-        self.help_texts = {**{name: field.help_text for name, field in fields if field.help_text}, **self.help_texts}
+        form_labels = {name: field.label for name, field in fields if field.label}
+        form_help_texts = {name: field.help_text for name, field in fields if field.help_text}
+        self.labels = {**form_labels, **self.labels}
+        self.help_texts = {**form_help_texts, **self.help_texts}
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
-        return super().get_form(request, obj, change, **{"labels": self.labels, "help_texts": self.help_texts} | kwargs)
+        options = {"labels": self.labels, "help_texts": self.help_texts, **kwargs}
+        return super().get_form(request, obj, change, **options)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """Refuse a user who may not view the rows. Django would say whether a row exists, or offer to delete it."""
@@ -99,7 +102,8 @@ class ReadOnlyAdmin(_Admin):
         """
         response = super().render_change_form(request, context, *args, **kwargs)
         admin_form = context["adminform"]
-        row = admin_form.form.instance = copy(admin_form.form.instance)
+        row = copy(admin_form.form.instance)
+        admin_form.form.instance = row
         for field in self.opts.concrete_fields:
             if field.name in admin_form.readonly_fields and _is_free_text(field):
                 text = getattr(row, field.name)
@@ -121,7 +125,9 @@ class ReadOnlyAdmin(_Admin):
         term = search_term.strip()
         if mask_text(term) != term:  # A match would confirm a guess at a masked value.
             return queryset.none(), False
-        return (queryset.filter(self.get_search_filter(term)) if term else queryset), False
+        if term:
+            queryset = queryset.filter(self.get_search_filter(term))
+        return queryset, False
 
     def get_search_filter(self, term: str) -> Q:
         """Return the condition for a search term."""
@@ -140,8 +146,8 @@ class ReadOnlyAdmin(_Admin):
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         hidden = INTERNAL_FIELDS.union(self.deferred_fields)
         fields = [field for field in self.opts.concrete_fields if field.name not in hidden]
-        names = [field.attname for field in sorted(fields, key=lambda field: not field.primary_key)]
-        return self.build_columns(names)
+        primary_key_first = sorted(fields, key=lambda field: not field.primary_key)
+        return self.build_columns([field.attname for field in primary_key_first])
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
         return self.build_columns(self.list_display, MAX_LINE)
@@ -189,7 +195,9 @@ def _build_column(field: Any, label: Any, limit: int) -> Any:
             return value
         if field.choices:  # A value need not be among them, as with a connector's name for a source.
             value = dict(field.flatchoices).get(value, value)
-        return display_for_value(mask_and_truncate(value, limit) if isinstance(value, str) else value, EMPTY)
+        if isinstance(value, str):
+            value = mask_and_truncate(value, limit)
+        return display_for_value(value, EMPTY)
 
     column.__name__ = field.name  # The admin derives the column's CSS class from it.
     return column
@@ -214,8 +222,9 @@ def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> SafeStri
 
 def _format_cell(value: object) -> Any:
     """Format a value as the admin does. Plain strings are masked; safe HTML, such as a link, is not."""
-    is_text = isinstance(value, str) and not isinstance(value, SafeString)
-    return display_for_value(mask_text(str(value)) if is_text else value, EMPTY)
+    if isinstance(value, str) and not isinstance(value, SafeString):
+        value = mask_text(str(value))
+    return display_for_value(value, EMPTY)
 
 
 def _parse_term(field: Any, term: str) -> object:

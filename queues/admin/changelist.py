@@ -45,7 +45,8 @@ class BoundedChangeList(ChangeList):
         super().get_results(request)
         self.model_admin.prepare_rows(list(self.result_list))  # type: ignore[attr-defined]
         self.full_result_count = self.result_count
-        self.count_label = f"{self.result_count:,}{'+' if self.paginator.is_capped else ''}"
+        suffix = "+" if self.paginator.is_capped else ""
+        self.count_label = f"{self.result_count:,}{suffix}"
 
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> Sequence[Any]:  # type: ignore[override]
         """Ignore any ordering in the URL, because only the admin's own ordering has an index."""

@@ -46,9 +46,9 @@ class MessageAdmin(QueueTableAdmin):
 
     def get_search_filter(self, term: str) -> Q:
         """Search by stream only among unprocessed messages, so that the partial index applies."""
-        return self.match_exactly(term, ("message_id",)) | Q(
-            self.match_exactly(term, ("stream_id",)), processed_at=None
-        )
+        by_id = self.match_exactly(term, ("message_id",))
+        by_stream = self.match_exactly(term, ("stream_id",))
+        return by_id | Q(by_stream, processed_at=None)
 
 
 @admin.register(InboxMessage)

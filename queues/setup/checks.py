@@ -78,7 +78,9 @@ def check_routes(**_: Any) -> list[CheckMessage]:
     messages: list[CheckMessage] = []
     for destination, route in conf().routes.items():
         transport, options = parse_route(route)
-        if transport == "kombu" and (hint := KombuTransport(**options).find_route_error()):
+        if transport != "kombu":
+            continue
+        if hint := KombuTransport(**options).find_route_error():
             message = f'The route QUEUES["ROUTES"][{destination!r}] cannot publish messages.'
             messages.append(checks.Error(message, hint=hint, id="queues.E009"))
     return messages
@@ -105,7 +107,8 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
         return [checks.Warning(message, hint=hint, id="queues.W002")]
 
     messages: list[CheckMessage] = []
-    if misrouted := sorted({model._meta.app_label for model in apps.get_models() if _is_misrouted(model)}):
+    misrouted = sorted({model._meta.app_label for model in apps.get_models() if _is_misrouted(model)})
+    if misrouted:
         message = f"A database router keeps models of {' and '.join(misrouted)} away from the default database."
         hint = (
             'Put "queues.routers.DefaultDatabaseRouter" first in DATABASE_ROUTERS. The allow_migrate() of later '
@@ -127,9 +130,14 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
 @register(deploy=True)
 def check_database_limits(**_: Any) -> list[CheckMessage]:
     """Check that the project's own connections would notice a silent database. A Unix socket cannot fall silent."""
-    database, options = connection.settings_dict, connection.settings_dict["OPTIONS"]
+    database = connection.settings_dict
+    options = database["OPTIONS"]
     host = database["HOST"] or options.get("host") or options.get("service") or os.environ.get("PGHOST") or "/"
-    if connection.vendor != "postgresql" or str(host).startswith("/") or not (missing := get_missing_options(database)):
+    is_unix_socket = str(host).startswith("/")
+    if connection.vendor != "postgresql" or is_unix_socket:
+        return []
+    missing = get_missing_options(database)
+    if not missing:
         return []
     message = "If a machine vanishes, connections to the default database can hang, and keep their locks, for hours."
     return [checks.Warning(message, hint=f'Add {missing} to DATABASES["default"]["OPTIONS"].', id="queues.W013")]
@@ -159,10 +167,12 @@ def _is_misrouted(model: type[Model]) -> bool:
     # django-tenants also runs checks inside a tenant, where its router rightly refuses the shared apps.
     public_schema = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
     is_in_tenant = getattr(connection, "schema_name", public_schema) != public_schema
-    return model._meta.app_label in APP_LABELS and not (
-        router.db_for_read(model) == router.db_for_write(model) == DEFAULT_DB_ALIAS
-        and (is_in_tenant or router.allow_migrate_model(DEFAULT_DB_ALIAS, model))
-    )
+    if model._meta.app_label not in APP_LABELS:
+        return False
+    uses_default = router.db_for_read(model) == router.db_for_write(model) == DEFAULT_DB_ALIAS
+    if not uses_default:
+        return True
+    return not is_in_tenant and not router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
 
 
 @register(checks.Tags.database)
@@ -186,7 +196,8 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
     except CommandError as exc:
         return [checks.Error(str(exc), hint="See docs/how-to/upgrade.md.", id="queues.E007")]
     applied = MigrationRecorder(connection).applied_migrations()
-    if not {app_label for app_label, _name in applied}.issuperset(get_app_labels()):
+    apps_with_migrations = {app_label for app_label, _name in applied}
+    if not apps_with_migrations.issuperset(get_app_labels()):
         return []  # The first `migrate`, or a removal.
     hint = "`migrate` fixes this. It needs the newest installed version, and the role that owns the tables."
     if drift := describe_drift():
@@ -253,7 +264,8 @@ def check_queued_messages(*, databases: Sequence[str] | None = None, **_: Any) -
 
 
 def _join_names(names: Sequence[str]) -> str:
-    return escape_controls(", ".join(map(mask_text, names[:MAX_NAMES]))) + (" and others" if names[MAX_NAMES:] else "")
+    text = escape_controls(", ".join(map(mask_text, names[:MAX_NAMES])))
+    return f"{text} and others" if len(names) > MAX_NAMES else text
 
 
 @register()
@@ -269,7 +281,8 @@ def check_celery(**_: Any) -> list[CheckMessage]:
         )
         messages.append(checks.Warning(message, hint=hint, id="queues.W005"))
     serializer = celery.task_serializer
-    if not {serializer, registry.name_to_type.get(serializer)}.intersection(celery.accept_content):
+    content_type = registry.name_to_type.get(serializer)
+    if not {serializer, content_type}.intersection(celery.accept_content):
         message = f"Celery's workers do not accept the task serializer {serializer!r}, so they discard wake-ups."
         hint = "Add it to CELERY_ACCEPT_CONTENT, or set CELERY_TASK_SERIALIZER to an accepted serializer."
         messages.append(checks.Warning(message, hint=hint, id="queues.W006"))

@@ -105,7 +105,8 @@ class Definition(NamedTuple):
             comment, _, printed = installed.comment.rpartition(" ")
             if (comment, installed.body, installed.is_enabled) == expected:
                 # Another major version, after pg_upgrade, may print the same object differently.
-                return printed == installed.printed or printed.split(":")[0] != installed.printed.split(":")[0]
+                is_same_major_version = printed.split(":")[0] == installed.printed.split(":")[0]
+                return printed == installed.printed or not is_same_major_version
         return False
 
 
@@ -174,7 +175,7 @@ def _replace(
 ) -> list[Installed]:
     """Create or replace one object. Return those of the `owned` objects that had to be dropped."""
     dropped = []
-    identities = {installed.identity for installed in _list_installed(cursor, schema, definition.name)}
+    old_identities = {installed.identity for installed in _list_installed(cursor, schema, definition.name)}
     try:
         with transaction.atomic(using=cursor.db.alias):
             cursor.execute(definition.sql)
@@ -182,18 +183,19 @@ def _replace(
         # PostgreSQL cannot change a function's result or argument names in place, or remove a column from a view.
         if not isinstance(error.__cause__, errors.InvalidFunctionDefinition | errors.InvalidTableDefinition):
             raise
-        dependents = [other for other in definitions if re.search(rf"\b{definition.name}\b", other.header)]
+        dependents = [candidate for candidate in definitions if re.search(rf"\b{definition.name}\b", candidate.header)]
         names = {definition.name, *(dependent.name for dependent in dependents)}
         dropped = [installed for installed in owned if installed.name in names]
         _drop(cursor, dropped, definitions)
         cursor.execute(definition.sql)
 
     # A function with other argument types, or a trigger on another table, was created beside the old one.
-    namesakes = [item for item in _list_installed(cursor, schema, definition.name) if item.kind == definition.kind]
-    new = max(namesakes, key=lambda item: (item.identity not in identities, item.body == definition.body))
+    same_name = _list_installed(cursor, schema, definition.name)
+    variants = [installed for installed in same_name if installed.kind == definition.kind]
+    new = max(variants, key=lambda variant: (variant.identity not in old_identities, variant.body == definition.body))
     cursor.execute(f"COMMENT ON {new.kind} {new.identity} IS '{definition.comment} {new.printed}'")
-    others = {item.identity for item in namesakes} - {new.identity}
-    replaced = [installed for installed in owned if installed.identity in others]
+    outdated_identities = {variant.identity for variant in variants} - {new.identity}
+    replaced = [installed for installed in owned if installed.identity in outdated_identities]
     _drop(cursor, replaced, definitions)
     return dropped + replaced
 
@@ -201,9 +203,13 @@ def _replace(
 def _drop(cursor: CursorWrapper, objects: list[Installed], definitions: list[Definition]) -> None:
     """Drop objects in reverse dependency order. Without CASCADE, an object of the host that needs one is an error."""
     positions = {definition.name: position for position, definition in enumerate(definitions)}
-    for installed in sorted(
-        objects, key=lambda item: (item.kind != "TRIGGER", -positions.get(item.name, len(positions)), item.kind)
-    ):
+
+    def get_drop_order(installed: Installed) -> tuple[bool, int, str]:
+        # Triggers go first. Then come the objects without a definition, and then the rest from last to first.
+        position = positions.get(installed.name, len(positions))
+        return installed.kind != "TRIGGER", -position, installed.kind
+
+    for installed in sorted(objects, key=get_drop_order):
         cursor.execute(f"DROP {installed.kind} {installed.identity}")
 
 
@@ -214,12 +220,14 @@ def _find_obsolete(owned: list[Installed], definitions: list[Definition]) -> lis
 
 def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -> list[Installed]:
     """Return the objects that the apps have installed."""
-    objects, owned = _list_installed(cursor, schema), []
+    objects = _list_installed(cursor, schema)
+    owned: list[Installed] = []
     for label in app_labels:
         commented = [installed for installed in objects if installed.comment.startswith(f"{_COMMENT_PREFIX} {label}")]
         # A manual change or a restore without comments leaves only the name to go by.
-        names = {definition.name for definition in _load(schema, [label])} - {item.name for item in commented}
-        owned += commented + [installed for installed in objects if installed.name in names]
+        defined_names = {definition.name for definition in _load(schema, [label])}
+        uncommented_names = defined_names - {installed.name for installed in commented}
+        owned += commented + [installed for installed in objects if installed.name in uncommented_names]
     return owned
 
 
@@ -254,9 +262,8 @@ def _load(schema: str, app_labels: Sequence[str]) -> list[Definition]:
 @cache
 def _load_all(schema: str) -> list[Definition]:
     definitions = [definition for label in get_app_labels() for definition in parse(label, _renderers[label]())]
-    names = {definition.name for definition in definitions} | {
-        model._meta.db_table for label in _renderers for model in apps.get_app_config(label).get_models()
-    }
+    tables = {model._meta.db_table for label in _renderers for model in apps.get_app_config(label).get_models()}
+    names = tables | {definition.name for definition in definitions}
     return [_bind_to_schema(definition, schema, names) for definition in definitions]
 
 
@@ -268,7 +275,9 @@ def parse(app_label: str, sql: str) -> list[Definition]:
     """
     definitions = []
     sql = re.sub(r"^--.*\n", "", sql, flags=re.MULTILINE)
-    for statement in filter(None, map(str.strip, re.split(r"^(?=CREATE )", sql, flags=re.MULTILINE))):
+    parts = re.split(r"^(?=CREATE )", sql, flags=re.MULTILINE)
+    statements = [part.strip() for part in parts if part.strip()]
+    for statement in statements:
         match = _STATEMENT.fullmatch(statement)
         if match is None or (match["kind"] == "FUNCTION") != (match["body"] is not None):
             raise ValueError(f"Expected one function, view or trigger. Use a migration for anything else:\n{statement}")

@@ -31,7 +31,8 @@ def replace_defaults(*models: type[Model]) -> None:
 
     def delete_equivalent(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
         if raw:
-            (unique,) = (each for each in sender._meta.constraints if isinstance(each, UniqueConstraint))
+            constraints = sender._meta.constraints
+            (unique,) = (constraint for constraint in constraints if isinstance(constraint, UniqueConstraint))
             key = {name: getattr(instance, name) for name in unique.fields}
             sender._base_manager.using(using).filter(**key).exclude(pk=instance.pk).delete()
 
@@ -44,8 +45,9 @@ def suspend_triggers(parameter: str, *models: type[Model]) -> None:
 
     def toggle(*, signal: object, raw: bool, using: str, **_: Any) -> None:
         if raw:
+            value = "on" if signal is pre_save else "off"
             with connections[using].cursor() as cursor:
-                cursor.execute("SELECT set_config(%s, %s, true)", [parameter, "on" if signal is pre_save else "off"])
+                cursor.execute("SELECT set_config(%s, %s, true)", [parameter, value])
 
     for model in models:
         pre_save.connect(toggle, sender=model, weak=False)
@@ -68,7 +70,8 @@ def _keep_stream_order(*, instance: StoredEvent, raw: bool, using: str, **_: Any
         return
     events = StoredEvent.objects.using(using)
     later = events.filter(stream_id=instance.stream_id, version__gt=instance.version).order_by("version")
-    if later.filter(position__lt=events.filter(pk=instance.pk).values("position")).exists():
+    loaded_position = events.filter(pk=instance.pk).values("position")
+    if later.filter(position__lt=loaded_position).exists():
         with connections[using].cursor() as cursor:
             for event_id in later.values_list("pk", flat=True):
                 cursor.execute("UPDATE wh_event_store SET position = DEFAULT WHERE event_id = %s", [event_id])

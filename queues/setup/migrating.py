@@ -66,14 +66,14 @@ def _extend_plan(
             _reject_conflicting_tables(connection, migration.app_label, "Use another database or schema.")
     if forwards and forwards[-1].atomic:
         # The tables and the functions that use them change in one transaction.
-        migrated = _get_migrated_apps(
-            connection.alias, applied | {(migration.app_label, migration.name) for migration in forwards}
-        )
+        planned = {(migration.app_label, migration.name) for migration in forwards}
+        migrated = _get_migrated_apps(connection.alias, applied | planned)
         install = RunPython(lambda *_: definitions.install(connection, migrated))
         forwards[-1].operations = [*forwards[-1].operations, install]  # type: ignore[misc]
     for migration in backwards:
         if migration.initial:
-            _plan_removal(connection, [other for other in backwards if other.app_label == migration.app_label])
+            app_migrations = [step for step in backwards if step.app_label == migration.app_label]
+            _plan_removal(connection, app_migrations)
     for migration, _is_backwards in ours:
         guard(migration)
 
@@ -93,7 +93,8 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
     remedy = "If this is a test database that was kept, recreate it: pass --create-db, or leave out --keepdb."
     for label in app_labels:
         _reject_conflicting_tables(connection, label, remedy)
-    state, recorder = ProjectState(), MigrationRecorder(connection)
+    state = ProjectState()
+    recorder = MigrationRecorder(connection)
     with transaction.atomic(using=connection.alias):
         for label in app_labels:
             for _label, name in sorted(_list_migrations(label)):
@@ -115,7 +116,7 @@ def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
     """
     recorded = set(MigrationRecorder(connections[using]).applied_migrations())
     started = {app_label for app_label, _name in recorded}
-    for (app_label, _name), replaced in _load_baselines().items():
+    for (app_label, _name), replaced in _load_squashed_migrations().items():
         if app_label in started and not replaced <= recorded:
             raise CommandError(
                 f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.5.0, or its "
@@ -128,9 +129,12 @@ def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
 def reject_newer_database() -> None:
     """Raise `CommandError` if the default database has migrations of our apps that this version lacks."""
     labels = definitions.get_app_labels()
-    if unknown := {
-        key for key in _list_applied(DEFAULT_DB_ALIAS) if key[0] in labels and key not in _list_migrations(key[0])
-    }:
+    unknown = {
+        (app_label, name)
+        for app_label, name in _list_applied(DEFAULT_DB_ALIAS)
+        if app_label in labels and (app_label, name) not in _list_migrations(app_label)
+    }
+    if unknown:
         raise CommandError(
             f"The database was migrated by a newer version of Deadletters ({_join(map('.'.join, unknown))}). "
             "Nothing was changed. Install that version, or restore a backup from before the upgrade."
@@ -211,7 +215,11 @@ class GuardedOperations(SeparateDatabaseAndState):
 
 
 def _list_tables(state: ProjectState, app_labels: Collection[str]) -> list[str]:
-    return [model.options.get("db_table", "_".join(key)) for key, model in state.models.items() if key[0] in app_labels]
+    return [
+        model.options.get("db_table", f"{app_label}_{model_name}")
+        for (app_label, model_name), model in state.models.items()
+        if app_label in app_labels
+    ]
 
 
 def _refuse_to_drop(objects: Collection[str]) -> None:
@@ -264,8 +272,9 @@ def update_definitions(using: str) -> None:
 
 def describe_drift() -> str | None:
     """Return how the default database differs from the one that `migrate` would create, or None if it does not."""
-    connection, labels = connections[DEFAULT_DB_ALIAS], definitions.get_app_labels()
-    applied = {key for key in _list_applied(DEFAULT_DB_ALIAS) if key[0] in labels}
+    connection = connections[DEFAULT_DB_ALIAS]
+    labels = definitions.get_app_labels()
+    applied = {(app_label, name) for app_label, name in _list_applied(DEFAULT_DB_ALIAS) if app_label in labels}
     known = {key for label in labels for key in _list_migrations(label)}
     if unknown := applied - known:
         return f"It was migrated by another version: {_join(map('.'.join, unknown))}"
@@ -286,7 +295,8 @@ def describe_drift() -> str | None:
 
 def _join(names: Iterable[str], limit: int = 5) -> str:
     names = sorted(names)
-    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+    text = ", ".join(names[:limit])
+    return f"{text} and {len(names) - limit} more" if len(names) > limit else text
 
 
 def is_migrated(app_label: str, using: str) -> bool:
@@ -315,7 +325,8 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
     """Return the apps whose tables fit their definitions. The tables of a newer version do not."""
     migrated = []
     for label in definitions.get_app_labels():
-        if not router.allow_migrate(using, label) or _list_migrations(label) != {k for k in applied if k[0] == label}:
+        applied_for_app = {(app_label, name) for app_label, name in applied if app_label == label}
+        if not router.allow_migrate(using, label) or _list_migrations(label) != applied_for_app:
             break  # The later apps depend on this one.
         migrated.append(label)
     return migrated
@@ -324,13 +335,13 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
 def _list_applied(using: str) -> set[tuple[str, str]]:
     """Return the applied migrations, with each squashed one in place of those that it replaces."""
     applied = set(MigrationRecorder(connections[using]).applied_migrations())
-    for baseline, replaced in _load_baselines().items():
+    for squashed, replaced in _load_squashed_migrations().items():
         if replaced <= applied:
-            applied = (applied - replaced) | {baseline}
+            applied = (applied - replaced) | {squashed}
     return applied
 
 
-def _load_baselines() -> dict[tuple[str, str], set[tuple[str, str]]]:
+def _load_squashed_migrations() -> dict[tuple[str, str], set[tuple[str, str]]]:
     """Map the squashed migration of each of our apps to the migrations of version 0.5.0 that it replaces."""
     return {
         (app_label, name): set(_import_migration(app_label, name).Migration.replaces)

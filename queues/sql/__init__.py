@@ -124,7 +124,8 @@ def render_files(paths: Iterable[Path], tables: Mapping[str, Mapping[str, str]],
     rendered = []
     for path in paths:
         template = path.read_text(encoding="utf-8")
-        for context in tables.values() if "{{work}}" in template else [{}]:
+        contexts: Iterable[Mapping[str, str]] = tables.values() if "{{work}}" in template else [{}]
+        for context in contexts:
             rendered.append(render_sql(template, {**constants, **context}))
     return "\n".join(rendered)
 

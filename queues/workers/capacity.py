@@ -57,13 +57,13 @@ def _check_database_limit(sources: Collection[str], child_processes: int) -> Non
     if total <= half:
         return
 
-    suggestion = (half - for_main_process) // processes
+    suggested_max = (half - for_main_process) // processes
     if not sources:
         remedy = "Run fewer processes, or raise that limit."
     elif connections.get_project_pool_size():
         remedy = f"Lower {POOL_SETTING}, or run fewer processes."
-    elif suggestion >= MIN_CONNECTIONS:
-        remedy = f"Set {SETTING} to {suggestion} or less, or run fewer processes."
+    elif suggested_max >= MIN_CONNECTIONS:
+        remedy = f"Set {SETTING} to {suggested_max} or less, or run fewer processes."
     elif conf().max_connections > MIN_CONNECTIONS:
         lowest_total = processes * MIN_CONNECTIONS + for_main_process
         remedy = (

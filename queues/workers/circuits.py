@@ -34,7 +34,7 @@ def check(destination: str) -> None:
     """
     with _lock:
         if time.monotonic() < _suspended_until.get(destination, 0):
-            raise NotReady("The destination is unreachable.", wait=pause())
+            raise NotReady("The destination is unreachable.", wait=get_min_retry_delay())
 
 
 def record_failure(destination: str, exc: NotReady | PublishUnconfirmed) -> None:
@@ -51,7 +51,7 @@ def record_failure(destination: str, exc: NotReady | PublishUnconfirmed) -> None
         _consecutive_failures[destination] = _consecutive_failures.get(destination, 0) + 1
         if _consecutive_failures[destination] >= conf().circuit_failures:
             # The suspension must end before the circuit becomes half-open and lets a trial message through.
-            _suspended_until[destination] = time.monotonic() + pause().total_seconds() / 2
+            _suspended_until[destination] = time.monotonic() + get_min_retry_delay().total_seconds() / 2
 
 
 def record_success(destination: str) -> None:
@@ -80,6 +80,6 @@ def reset() -> None:
         _suspended_until.clear()
 
 
-def pause() -> timedelta:
+def get_min_retry_delay() -> timedelta:
     """Return the minimum time before an unavailable destination is tried again."""
     return timedelta(seconds=conf().backoff_base_seconds)

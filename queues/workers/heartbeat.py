@@ -76,9 +76,9 @@ class CeleryWorker(threading.Thread):
         self.stopping = threading.Event()
 
     def run(self) -> None:
-        seconds = 0.0
-        while not self.stopping.wait(seconds):
-            seconds = conf().instance_timeout_seconds / 3
+        wait_seconds = 0.0  # The first heartbeat is sent at once.
+        while not self.stopping.wait(wait_seconds):
+            wait_seconds = conf().instance_timeout_seconds / 3
             try:
                 with connect_for_short_queries(fallback_seconds=MAIN_PROCESS_FALLBACK_SECONDS):
                     self.beat()
@@ -108,13 +108,16 @@ class CeleryWorker(threading.Thread):
             return
         drains = any(conf().get_celery_queue(role) in queues for role in SHORT_NAMES.values())
         # An idle pool can have no processes, for example with --autoscale.
-        limit = max(self.controller.pool.num_processes, self.controller.max_concurrency or self.controller.concurrency)
+        running_processes = self.controller.pool.num_processes
+        configured_processes = self.controller.max_concurrency or self.controller.concurrency
+        pool_size = max(running_processes, configured_processes)
+        handlers = _describe_handlers() if drains else {}
         metadata = {
-            **(_describe_handlers() if drains else {}),
+            **handlers,
             "name": self.controller.hostname,
             "celery_queues": sorted(queues),
             "drains": drains,
-            "is_busy": len(state.reserved_requests) >= limit,
+            "is_busy": len(state.reserved_requests) >= pool_size,
             "has_broker": self.controller.consumer.connection is not None,
         }
         workers.save_heartbeat(self.id, metadata)
@@ -133,7 +136,8 @@ def start_celery_heartbeats(**_: Any) -> None:
 
 @worker_shutdown.connect  # type: ignore[untyped-decorator]
 def stop_celery_heartbeats(**_: Any) -> None:
-    worker, CeleryWorker.current = CeleryWorker.current, None
+    worker = CeleryWorker.current
+    CeleryWorker.current = None
     if worker and worker.is_alive():
         worker.stopping.set()
         worker.join(STOP_SECONDS)
@@ -172,7 +176,8 @@ def get_handled_types(perspective: str | None = None) -> set[str]:
     if perspective:
         reports = instances.values_list("metadata__perspectives", flat=True).distinct()
         return {name for report in reports if report for name in report.get(perspective, ())}
-    return {name for types in instances.values_list("metadata__types", flat=True).distinct() for name in types or ()}
+    type_lists = instances.values_list("metadata__types", flat=True).distinct()
+    return {name for types in type_lists if types for name in types}
 
 
 def get_live_builds() -> Sequence[Build]:

@@ -61,13 +61,14 @@ class Timetable:
     def get_next_time(self, last_run_at: datetime | None, *, since: datetime, now: datetime) -> datetime | None:
         """Return the first time after the last run, or None. Without a run, the timetable begins at `since`."""
         times = []
-        for each in self.schedules:
-            if isinstance(each, schedules.schedule):
-                times.append(last_run_at + each.run_every if last_run_at else since)
+        for schedule in self.schedules:
+            if isinstance(schedule, schedules.schedule):  # A fixed interval.
+                times.append(last_run_at + schedule.run_every if last_run_at else since)
                 continue
             start = last_run_at or since
-            # A crontab reads the hour of its argument. A time that was set for a single run may lie before the start.
-            if (time := now + each.remaining_estimate(start.astimezone(each.tz))) > start:
+            # A crontab compares the hour of `start` as given, so convert `start` to the schedule's time zone.
+            time = now + schedule.remaining_estimate(start.astimezone(schedule.tz))
+            if time > start:  # A schedule for a single run may name a time before `start`.
                 times.append(time)
         return min(times, default=None)
 
@@ -125,8 +126,8 @@ def _get_overrides(entry: Entry, app: Any) -> dict[str, Any]:
     items = app.conf.beat_schedule
     if entry.name in items:
         return {entry.name: items[entry.name]}
-    reserved = {other.name for other in get_entries()}
-    return {name: item for name, item in items.items() if item.get("task") == entry.task and name not in reserved}
+    entry_names = {known.name for known in get_entries()}
+    return {name: item for name, item in items.items() if item.get("task") == entry.task and name not in entry_names}
 
 
 def get_tick() -> Entry:
@@ -152,14 +153,14 @@ def add_to_beat(sender: Service, **_: Any) -> None:
             return
     scheduler.update_from_dict(
         {
-            task.name: {
-                "task": task.task,
-                "schedule": task.interval_seconds,
-                "options": {"queue": task.queue},
-                "last_run_at": sender.app.now() - timedelta(seconds=task.interval_seconds),
+            entry.name: {
+                "task": entry.task,
+                "schedule": entry.interval_seconds,
+                "options": {"queue": entry.queue},
+                "last_run_at": sender.app.now() - timedelta(seconds=entry.interval_seconds),  # Due at once.
             }
-            for task in get_entries()
-            if not _get_overrides(task, sender.app)
+            for entry in get_entries()
+            if not _get_overrides(entry, sender.app)
         }
     )
 
@@ -173,22 +174,25 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
         return
     from django_celery_beat import models
 
-    for task in get_entries():
-        if task.task.partition(".")[0] in exclude_apps:
+    for entry in get_entries():
+        app_label, _, _ = entry.task.partition(".")
+        if app_label in exclude_apps:
             continue
-        if row := _find_row(task):
-            _update_row(row, task)
+        if row := _find_row(entry):
+            _update_row(row, entry)
             continue
-        seconds = max(round(task.interval_seconds), 1)
+        seconds = max(round(entry.interval_seconds), 1)
         # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
-        intervals, lookup = models.IntervalSchedule.objects, {"every": seconds, "period": "seconds"}
+        intervals = models.IntervalSchedule.objects
+        lookup = {"every": seconds, "period": "seconds"}
+        interval = intervals.filter(**lookup).first() or intervals.create(**lookup)
         models.PeriodicTask.objects.get_or_create(
-            name=task.name,
+            name=entry.name,
             defaults={
-                "task": task.task,
-                "interval": intervals.filter(**lookup).first() or intervals.create(**lookup),
-                "queue": task.queue,
-                "headers": json.dumps({QUEUE_HEADER: task.queue, ENTRY_HEADER: task.task}),
+                "task": entry.task,
+                "interval": interval,
+                "queue": entry.queue,
+                "headers": json.dumps({QUEUE_HEADER: entry.queue, ENTRY_HEADER: entry.task}),
                 "start_time": timezone.now() - timedelta(seconds=seconds),
             },
         )
@@ -199,11 +203,11 @@ def _find_row(entry: Entry) -> Any:
     from django_celery_beat import models
 
     rows = models.PeriodicTask.objects.order_by("pk")
-    is_reserved = Q(name__in=[other.name for other in get_entries()]) | Q(headers__contains=ENTRY_HEADER)
+    belongs_to_an_entry = Q(name__in=[known.name for known in get_entries()]) | Q(headers__contains=ENTRY_HEADER)
     return (
         rows.filter(name=entry.name).first()
         or rows.filter(headers__contains=ENTRY_HEADER).filter(headers__contains=json.dumps(entry.task)).first()
-        or rows.filter(task=entry.task).exclude(is_reserved).first()
+        or rows.filter(task=entry.task).exclude(belongs_to_an_entry).first()
     )
 
 
@@ -228,9 +232,10 @@ def delete_database_entries(app_label: str) -> None:
     """Delete the django-celery-beat rows that run an app's tasks, and their intervals unless they are still in use."""
     from django_celery_beat import models
 
-    entries = models.PeriodicTask.objects.filter(task__startswith=f"{app_label}.")
-    if not (intervals := list(entries.values_list("interval", flat=True))):
+    rows = models.PeriodicTask.objects.filter(task__startswith=f"{app_label}.")
+    interval_ids = list(rows.values_list("interval", flat=True))
+    if not interval_ids:
         return
-    entries.delete()
+    rows.delete()
     unused = {f"{relation.name}__isnull": True for relation in models.IntervalSchedule._meta.related_objects}
-    models.IntervalSchedule.objects.filter(pk__in=intervals, **unused).delete()
+    models.IntervalSchedule.objects.filter(pk__in=interval_ids, **unused).delete()
