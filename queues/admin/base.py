@@ -1,4 +1,8 @@
-"""A read-only ModelAdmin for large tables, and display columns that mask secrets."""
+"""A read-only ModelAdmin for large tables, and display columns that mask secrets.
+
+The queue tables can have millions of rows, so `ReadOnlyAdmin` allows only searches and orderings that have an index.
+Their text comes from senders and exceptions, so anything that looks like a secret is masked before it is displayed.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
@@ -33,7 +37,7 @@ INTERNAL_FIELDS = frozenset({
     "handler_name", "is_event", "lease_token", "origin_commit_sequence", "origin_service_id", "partition_number",
     "priority", "published_at", "recovery_item_id", "source_commit_sequence", "source_service_id", "status",
 })  # fmt: skip
-"""Columns of the queue tables that tell a reader nothing. Most exist only to match Whizbang's schema."""
+"""Columns that the detail pages hide. Most exist only to match the schema of Whizbang, a .NET messaging library."""
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]
@@ -50,8 +54,8 @@ class ReadOnlyAdmin(_Admin):
     Attributes:
         deferred_fields: Large or sensitive fields that are neither loaded nor displayed.
         search_fields: Indexed fields. Unlike in Django's default search, only exact values match.
-        labels: By field name, for lists, forms and read-only pages. Other fields keep their form's or model's label.
-        help_texts: Likewise, and also by the name of a display method.
+        labels: The label of each field, by field name. Other fields keep the label from their form or model.
+        help_texts: The help text of each field or display method, by its name.
     """
 
     labels: Mapping[str, Any] = LABELS
@@ -67,7 +71,7 @@ class ReadOnlyAdmin(_Admin):
 
     def __init__(self, model: type[Model], admin_site: admin.AdminSite) -> None:
         super().__init__(model, admin_site)
-        # On a read-only page, Django would ignore the texts of the fields that a form declares.
+        # On a read-only page, Django ignores the labels and help texts that the form declares, so copy them.
         fields = self.form.base_fields.items()
         form_labels = {name: field.label for name, field in fields if field.label}
         form_help_texts = {name: field.help_text for name, field in fields if field.help_text}
@@ -79,7 +83,10 @@ class ReadOnlyAdmin(_Admin):
         return super().get_form(request, obj, change, **options)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        """Refuse a user who may not view the rows. Django would say whether a row exists, or offer to delete it."""
+        """Return the rows without `deferred_fields`, or raise `PermissionDenied` if the user may not view them.
+
+        Without this check, Django would tell that user whether a row exists, or offer to delete it.
+        """
         if not self.has_view_permission(request):
             raise PermissionDenied
         return super().get_queryset(request).defer(*self.deferred_fields)
@@ -93,12 +100,14 @@ class ReadOnlyAdmin(_Admin):
         return row
 
     def prepare_rows(self, rows: Sequence[Any]) -> None:
-        """Change loaded rows in memory before they are displayed."""
+        """Adjust loaded rows in memory before they are displayed. Subclasses override this, e.g. to hide secrets."""
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
-        """Mask the text of form fields that this user can only read, which Django displays as it is stored.
+        """Render the detail page, with secrets masked in the read-only text fields.
 
-        The form gets a masked copy of the row. The response renders it later, and nothing saves it.
+        Django displays a read-only field straight from the form's instance, so the form gets a masked copy of the row.
+        That still takes effect after `super()` has returned, because the response is rendered lazily. The copy is never
+        saved.
         """
         response = super().render_change_form(request, context, *args, **kwargs)
         admin_form = context["adminform"]
@@ -112,6 +121,8 @@ class ReadOnlyAdmin(_Admin):
         return response
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
+        """Allow a lookup in the URL only if it belongs to one of the filters in `list_filter`."""
+        # An entry is a field name, a (field name, filter class) pair, or a filter class with a `parameter_name`.
         filters = [entry[0] if isinstance(entry, tuple) else entry for entry in self.list_filter]
         names = [getattr(list_filter, "parameter_name", list_filter) for list_filter in filters]
         return any(lookup in (name, f"{name}__exact", f"{name}__isnull") for name in names)
@@ -123,7 +134,7 @@ class ReadOnlyAdmin(_Admin):
         search_term: str,
     ) -> tuple[QuerySet[Any], bool]:
         term = search_term.strip()
-        if mask_text(term) != term:  # A match would confirm a guess at a masked value.
+        if mask_text(term) != term:  # The term looks like a secret. A match would confirm a guess at a masked value.
             return queryset.none(), False
         if term:
             queryset = queryset.filter(self.get_search_filter(term))
@@ -134,8 +145,11 @@ class ReadOnlyAdmin(_Admin):
         return self.match_exactly(term, self.search_fields)
 
     def match_exactly(self, term: str, names: Sequence[str]) -> Q:
-        """Match rows in which any named field equals the term. Fields whose type cannot hold it are skipped."""
-        condition = Q(pk__in=[])
+        """Return a condition for the rows in which any of the named fields equals `term`.
+
+        A field is skipped if `term` is not a valid value for it. For `stream_id`, the term may also be a stream's name.
+        """
+        condition = Q(pk__in=[])  # Matches nothing.
         for name in names:
             if name == "stream_id":
                 condition |= Q(stream_id__in=find_stream_ids(term))
@@ -153,7 +167,11 @@ class ReadOnlyAdmin(_Admin):
         return self.build_columns(self.list_display, MAX_LINE)
 
     def build_columns(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
-        """Replace the names of text fields, which a sender may control, and of relabelled fields with columns."""
+        """Return the field names, with a display function in place of each text field or field in `labels`.
+
+        The function applies the field's label. It also masks text and truncates it to `limit` characters, because the
+        sender of a message may control that text.
+        """
         columns = {
             field.name: _build_column(field, self.labels.get(field.name, field.verbose_name), limit)
             for field in self.opts.concrete_fields
@@ -168,7 +186,7 @@ class ReadOnlyAdmin(_Admin):
         return self.has_view_permission(request)
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        """Unlike in Django's default, the change permission is not enough."""
+        """Require the view permission. Django's default would also accept the change permission."""
         return request.user.has_perm(f"{self.opts.app_label}.{get_permission_codename('view', self.opts)}")
 
     def has_add_permission(self, request: HttpRequest) -> bool:
@@ -193,7 +211,7 @@ def _build_column(field: Any, label: Any, limit: int) -> Any:
         value = getattr(row, field.name)
         if isinstance(field, BooleanField):
             return value
-        if field.choices:  # A value need not be among them, as with a connector's name for a source.
+        if field.choices:  # The value may not be one of the choices. For example, a source can be a connector's name.
             value = dict(field.flatchoices).get(value, value)
         if isinstance(value, str):
             value = mask_and_truncate(value, limit)
@@ -204,7 +222,14 @@ def _build_column(field: Any, label: Any, limit: int) -> Any:
 
 
 def hide_secrets(source: str, rows: Sequence[Any], id_field: str, error_field: str) -> None:
-    """Remove the secrets of each row's message from its error, in memory."""
+    """Mask the secrets that each row's error text quotes from its message. Only the rows in memory are changed.
+
+    Args:
+        source: The table of the messages, such as "wh_inbox".
+        rows: The model instances to change.
+        id_field: The name of the attribute that has the message ID.
+        error_field: The name of the attribute that has the error text.
+    """
     if store := dead_letter_store():
         originals = [(getattr(row, id_field), getattr(row, error_field)) for row in rows]
         errors = store.hide_secrets(source, originals, for_page=True)
@@ -228,6 +253,7 @@ def _format_cell(value: object) -> Any:
 
 
 def _parse_term(field: Any, term: str) -> object:
+    """Convert a search term to the field's type, or return None if the term is not a valid value."""
     try:
         return field.to_python(term)
     except (ValidationError, ValueError):

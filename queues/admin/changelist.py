@@ -31,6 +31,7 @@ class CappedPaginator(_Paginator):
 
     @cached_property
     def _bounded_count(self) -> int:
+        """The number of rows, up to COUNT_CAP + 1. The extra row shows that the cap was exceeded."""
         rows = self.object_list
         if not isinstance(rows, QuerySet):
             return len(rows)

@@ -15,7 +15,10 @@ BODY_FIELDS = ("event_data", "metadata", "scope", "envelope_raw", "failure_detai
 
 
 class QueueTableAdmin(ReadOnlyAdmin):
-    """Base admin for the queue tables. Lists are ordered by id, because an extra index would slow down writes."""
+    """The base admin of the inbox, the outbox and the perspective events.
+
+    Lists are ordered by primary key, because another ordering would need an extra index, which would slow down writes.
+    """
 
     search_help_text = "Search by an exact message ID, or by a stream's name or ID."
 
@@ -45,7 +48,10 @@ class MessageAdmin(QueueTableAdmin):
     ordering = ("-message_id",)
 
     def get_search_filter(self, term: str) -> Q:
-        """Search by stream only among unprocessed messages, so that the partial index applies."""
+        """Return the condition that matches a message ID, or a stream's name or ID.
+
+        The index on `stream_id` covers only unprocessed messages, so the search by stream is limited to those.
+        """
         by_id = self.match_exactly(term, ("message_id",))
         by_stream = self.match_exactly(term, ("stream_id",))
         return by_id | Q(by_stream, processed_at=None)
@@ -85,7 +91,8 @@ class PerspectiveEventAdmin(QueueTableAdmin):
 
     @admin.display(description="progress")
     def cursor(self, row: PerspectiveEvent) -> str:
-        """Return the cursor of the row's perspective in the event's stream."""
+        """Display the last event of this event's stream that the perspective has applied."""
+        # A sequential perspective queues all events under one shared stream ID, so look up the event's own stream.
         event = StoredEvent.objects.only("stream_id").filter(pk=row.event_id).first()
         stream_id = event.stream_id if event else row.stream_id
         queryset = PerspectiveCursor.objects.filter(stream_id=stream_id, perspective_name=row.perspective_name)

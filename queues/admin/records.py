@@ -19,7 +19,7 @@ MAX_CURSORS = 100
 
 
 def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
-    """Render perspective cursors as an HTML table."""
+    """Render cursors as an HTML table. A cursor is the last event of a stream that a perspective has applied."""
     columns = ("perspective_name", "version", "last_event_id", "processed_at", "error")
     cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
     return table(
@@ -41,7 +41,7 @@ class StoredEventAdmin(ReadOnlyAdmin):
 
     @admin.display(description="progress of perspectives")
     def cursors(self, event: StoredEvent) -> str:
-        """Return how far each perspective is in the event's stream."""
+        """Display the last event of this event's stream that each perspective has applied."""
         return cursor_table(PerspectiveCursor.objects.filter(stream_id=event.stream_id))
 
 

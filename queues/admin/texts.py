@@ -1,4 +1,4 @@
-"""The labels and help texts of the columns that the queue tables share with each other, and with the letters."""
+"""The admin's labels and help texts, by field name. The queue tables and the dead letters share many field names."""
 
 LABELS = {
     "aggregate_id": "Aggregate ID",

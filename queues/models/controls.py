@@ -9,7 +9,10 @@ from queues.models.fields import timestamps_in_range
 from queues.models.messages import Source
 
 RECOVERY = "recovery"
-"""The `source` and `kind` of a pause of recovery. No queue has this name, so no claim is affected by such a row."""
+"""The `source` and `kind` of a `SourcePause` row that pauses the recovery of dead letters, instead of a queue.
+
+No queue has this name, so these rows do not affect claims.
+"""
 
 
 class PauseKind(models.TextChoices):
@@ -21,17 +24,20 @@ class PauseKind(models.TextChoices):
 
 
 class QueuePauseManager(models.Manager["SourcePause"]):
+    """Returns only the pauses of queues, and leaves out those that pause the recovery of dead letters."""
+
     def get_queryset(self) -> models.QuerySet["SourcePause"]:
         return super().get_queryset().exclude(source=RECOVERY)
 
 
 class SourcePause(models.Model):
-    """A source, message type, perspective or destination that an operator has paused.
+    """An operator's pause of a whole queue table (a *source*), or of one message type, perspective or destination.
 
-    Each user who pauses a target has their own row, and the target is paused while any of them is active.
+    Each user who pauses a target has their own row, and the target is paused while any of those rows is active.
     Resuming deletes the row. An expired pause has no effect, and is replaced if the same target is paused again.
 
-    The table also has the dashboard's pauses of recovery, which `objects` leaves out. See `RECOVERY`.
+    The dashboard also uses this table to pause the recovery of dead letters. `objects` leaves those rows out, and
+    `with_recovery` includes them.
 
     Attributes:
         value: The message type, perspective or destination. Empty for a whole source.
@@ -88,7 +94,10 @@ class CircuitState(models.TextChoices):
 
 
 class Destination(models.Model):
-    """The circuit breaker of an outbox destination. Messages use no attempts while it is open.
+    """The circuit breaker of an outbox destination.
+
+    The circuit opens after consecutive failures to reach the destination. While it is open, the destination's messages
+    wait without using attempts. `sql/circuits.sql` changes the state.
 
     Attributes:
         failures: The number of consecutive failures to reach the destination.

@@ -1,14 +1,14 @@
-"""Message throughput counters for each source.
+"""Counters of the messages that have entered and left each source (the inbox, the outbox and the perspectives).
 
-Writers append deltas instead of updating a shared row, so they never wait for each other. A periodic task rolls the
-deltas up into totals. The exact count is the total plus the pending deltas.
+Writers append deltas instead of updating a shared row, so they never wait for each other. A periodic job rolls the
+deltas up into totals. The exact count is the total plus the pending deltas. See `sql/counters.sql`.
 """
 
 from django.db import models
 
 
 class CounterRow(models.Model):
-    """Message counts.
+    """The message counts that `CounterDelta` and `CounterTotal` share.
 
     Attributes:
         sent: New messages.

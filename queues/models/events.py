@@ -1,4 +1,11 @@
-"""The event store, perspective (projection) state, and dead-letter hook subscriptions."""
+"""The event store, the state of the perspectives that are built from it, and the subscriptions of dead-letter hooks.
+
+A *perspective* is a read model (a projection). Appending a `StoredEvent` queues the event for each perspective that has
+a `PerspectiveSubscription` to its type. A `PerspectiveCursor` records how far a perspective is in each stream.
+
+A *catch-up* queues the older events that a perspective lacks, for example because the perspective is new. A *rebuild*
+empties the read model, and then catches up on all events. A *build* is a deployed version of the code.
+"""
 
 from django.db import models
 from django.db.models import Q
@@ -17,8 +24,8 @@ class StoredEvent(models.Model):
 
     Attributes:
         version: The event's number within its stream, starting at 1.
-        position: Orders the events of all streams. It exceeds that of every event that had committed when this one was
-            appended. Positions have gaps, and concurrent transactions can commit them out of order.
+        position: The event's place among the events of all streams. It is higher than the position of every event that
+            was already committed. Positions have gaps, and concurrent transactions can commit them out of order.
     """
 
     event_id = models.UUIDField(primary_key=True)
@@ -60,7 +67,10 @@ class StoredEvent(models.Model):
 
 
 class TypeRename(models.Model):
-    """A call of `rename_type` by any build. It lets a build that was rolled back handle the new name."""
+    """A message or event type's former and new name, as declared with `rename_type`.
+
+    The rename is stored so that older code, after a rollback, can still handle messages that have the new name.
+    """
 
     pk = models.CompositePrimaryKey("former_name", "name")
     former_name = models.CharField(max_length=500)
@@ -73,7 +83,14 @@ class TypeRename(models.Model):
 
 
 class Stage(models.TextChoices):
-    """Drainers claim a perspective's events only while it is RUNNING. See `queues.perspectives.catch_up`."""
+    """The lifecycle stage of a perspective. Workers claim its events only while it is RUNNING.
+
+    Attributes:
+        PREPARING: The older events that it lacks are being queued. See `queues.perspectives.catch_up`.
+        POSSIBLE_RENAME: It is new, but another perspective has disappeared from the code. It waits, because it may be
+            that perspective under a new name.
+        RETIRED: It is no longer used, and no events are queued for it.
+    """
 
     PREPARING = "preparing"
     POSSIBLE_RENAME = "possible_rename"
@@ -82,7 +99,7 @@ class Stage(models.TextChoices):
 
 
 class RebuildReason(models.TextChoices):
-    """Why a read model may differ from its events until it is rebuilt."""
+    """The reason why a perspective needs a rebuild: its read model may no longer match its events."""
 
     TYPE_ADDED = "type_added", _("It has missed earlier events of a type that was added.")
     TYPE_RETIRED = "type_retired", _("It has applied events of a type that was retired.")
@@ -94,20 +111,23 @@ class RebuildReason(models.TextChoices):
 
 
 class Perspective(models.Model):
-    """The stored state of a perspective. Lock it before its letters, streams and queued events.
+    """The stored state of a perspective (a read model), which all workers and builds share.
+
+    Lock order: lock this row before the perspective's letters, streams and queued events.
 
     Attributes:
-        key: The name that the perspective had first. Other tables store it as `perspective_name`, whatever it is called
-            later, so that old and new builds share one queue.
-        names: All names that builds have given it. The first is the newest. Empty if another row has taken them over.
-        is_sequential: Its events are queued in the single stream ALL_STREAMS.
-        start_position: Events up to this position precede the perspective's start.
-        end_position: While preparing, later events are known to be queued when they are appended.
-        awaited_transactions: While preparing, the virtual IDs of the transactions that must end first, or None if they
-            have not been listed yet.
-        is_new: It has not run since it was created or returned from retirement.
-        catch_up_total: The number of events in the current catch-up, or None if there is none.
-        reset_build: If that catch-up is a rebuild, the build that has emptied the read model.
+        key: The perspective's first name, which does not change when the perspective is renamed. Other tables store the
+            key as `perspective_name`, so that old and new builds share one queue.
+        names: Every name that the perspective has had, newest first. Empty if this row was merged into another.
+        is_sequential: All events are applied one at a time. They are queued in one stream, whose ID is `ALL_STREAMS`.
+        start_position: The perspective starts after this position of the event store. 0 includes all events.
+        end_position: While preparing, the position at which the catch-up ends. Later events are queued as they are
+            appended. None until the position is known.
+        awaited_transactions: While preparing, the virtual IDs of the PostgreSQL transactions that must end before the
+            catch-up continues. None if they have not been listed yet.
+        is_new: The perspective has not run since it was created or returned from retirement.
+        catch_up_total: The number of events in the current catch-up, or None if no catch-up is in progress.
+        reset_build: During a rebuild, the build that emptied the read model. Otherwise an empty string.
     """
 
     key = models.CharField(primary_key=True, max_length=200)
@@ -149,19 +169,20 @@ class Perspective(models.Model):
 
     @property
     def catch_up_events(self) -> models.QuerySet[PerspectiveEvent]:
-        """The queued events that a catch-up has placed ahead of the others. See `queues_catch_up_position`."""
+        """The queued events that belong to a catch-up. Their negative positions put them ahead of newer events."""
         return self.queued_events.filter(position__lt=0)
 
     @property
     def catch_up_blocks(self) -> models.QuerySet[StreamBlock]:
-        """The blocks of the letters that belong among `catch_up_events`."""
+        """The stream blocks of the catch-up's events that have become dead letters."""
         return StreamBlock.objects.filter(queue=self.queue.name, position__lt=0)
 
 
 class DeadEvent(models.Model):
     """An event that a perspective has dead-lettered and has not applied since. Catch-ups and rebuilds leave it out.
 
-    The dead letter store adds the row. It outlives the letter, so an event that was given up stays given up.
+    The row is added together with the dead letter, but is not deleted with it. An event that an operator has given up
+    is therefore still skipped after its letter has been deleted.
     """
 
     pk = models.CompositePrimaryKey("perspective_name", "event_id")
@@ -175,7 +196,7 @@ class DeadEvent(models.Model):
 
 
 class PerspectiveCursor(models.Model):
-    """The last event of a stream that a perspective has applied. Updated in the same transaction."""
+    """The last event of one stream that a perspective has applied. The transaction that applies an event updates it."""
 
     pk = models.CompositePrimaryKey("stream_id", "perspective_name")
     stream_id = models.UUIDField()
@@ -204,9 +225,10 @@ class PerspectiveSubscription(models.Model):
     new perspective.
 
     Attributes:
-        catch_up_after: The events after this position have yet to be queued by a catch-up. None if there are none.
-        check_after: Set instead if the type was added after the perspective had applied events. It needs a rebuild if
-            it turns out to have missed an event after this position.
+        catch_up_after: A catch-up must still queue the events of this type after this position. None if it is done.
+        check_after: Set instead of `catch_up_after` if the type was added after the perspective had applied events.
+            Older events would then be applied out of order, so the catch-up only checks for them. If the perspective
+            has missed an event after this position, it needs a rebuild.
     """
 
     id = models.BigAutoField(primary_key=True)

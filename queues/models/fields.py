@@ -1,4 +1,4 @@
-"""Field types and constraint conditions shared by both apps."""
+"""Field types and constraint conditions that the `queues` and `deadletters` apps share."""
 
 from typing import Any
 
@@ -18,7 +18,10 @@ class JSONTextField(JSONField):
         return value
 
     def to_python(self, value: Any) -> Any:
-        """Let PostgreSQL parse the text that `dumpdata` wrote. JSONField would save it as a JSON string."""
+        """Convert JSON text from a fixture to an expression that PostgreSQL parses when the row is saved.
+
+        `dumpdata` writes this field as JSON text. `JSONField` would load that text as a single JSON string.
+        """
         return Cast(Value(value), JSONField()) if isinstance(value, str) else value
 
 

@@ -1,6 +1,8 @@
 """The three *work tables*, which hold the queued messages: inbox, outbox and perspective events.
 
 A *lane* is the message type in the inbox, the destination in the outbox, and the perspective of a perspective event.
+A *claim* is a worker's lease on a message. A message in a stream is leased through its `Stream` row, and any other
+message on its own row. `sql/claim.sql` and `sql/outcomes.sql` make these changes.
 """
 
 from collections.abc import Mapping
@@ -17,7 +19,11 @@ from queues.models.fields import JSONTextField, timestamps_in_range
 
 
 class Source(models.TextChoices):
-    """The work table that contains a message, or the place where the message of a dead letter failed."""
+    """The table that a message is queued in, or that a dead letter came from.
+
+    `BROKER` is not a table. It marks the letters of messages that were rejected on receipt from a broker, before they
+    reached the inbox.
+    """
 
     INBOX = "wh_inbox", "Inbox"
     OUTBOX = "wh_outbox", "Outbox"
@@ -30,23 +36,25 @@ class WorkRow(models.Model):
 
     Attributes:
         attempts: The number of all attempts so far. Only `attempts - delays - releases` count towards `max_attempts`.
-        instance_id: The process that has claimed the message, and has neither released it nor recorded a result. The
-            value stays when the lease is revoked. If a message is leased through its stream, only the inbox always sets
-            this field.
-        position: Insertion order, which is also the delivery order within a stream. The events of a perspective's
-            catch-up have negative positions, so that they precede newly appended events.
+        instance_id: The process that has claimed the message. Releasing the message or recording a result clears the
+            field, but revoking the lease does not. For a message in a stream, the field is reliable only in the inbox.
+        scheduled_for: The earliest time of the next attempt.
+        processed_at: Normally None, because finished messages are deleted. Drainers ignore a row that has this time.
+        started_at: When the current attempt started, if it was counted in advance. That happens only after a crash,
+            and for a non-atomic handler that has one attempt.
+        position: Insertion order, which is also the delivery order within a stream. Older events that a perspective
+            must catch up on have negative positions, so that they precede newly appended events.
         delays: The number of attempts that ended with `Delay`.
-        releases: The number of attempts that were refunded because the message was not at fault. If the claim on an
-            inbox message without attempts is revoked or expires, the message also gets a refunded attempt, because its
-            handler may have run.
+        releases: The number of attempts that were refunded (not counted) because the message was not at fault. An inbox
+            message also gets one if its first claim is revoked or expires, to record that its handler may have run.
         suspect: The message was claimed by a worker that crashed, and may have caused the crash.
-        cycle: The delivery cycle. It starts at 1, and each recovery increments it.
+        cycle: The number of the message's stay in its queue. It starts at 1, and each recovery adds 1.
         lease_token: Identifies the claim that currently owns the row.
         max_attempts, max_delays: If set, these override the handler's limits. -1 means unlimited.
         failing_since: When an attempt first failed. While this field is set, the message is *retrying*. The field is
             cleared when the handler raises `Delay`, and when an operator stops the message.
-        backoff_since: When a retrying message last failed, if its handler has its own `backoff`. Other messages are due
-            within minutes of their last failure, so alerts use their `scheduled_for` instead.
+        backoff_since: When a retrying message last failed. Set only if its handler has its own `backoff`. With the
+            default backoff, `scheduled_for` is within minutes of the last failure, so alerts use that time instead.
         failure_detail: The detail of the latest failure, and the subjects that any attempt has named.
         failure_reason: The `FailureReason` of the latest failure. The subclasses define this field. While the message
             is queued, `LEASE_EXPIRED` means that its last attempt crashed, so the next attempt runs in isolation. See
@@ -89,7 +97,7 @@ class WorkRow(models.Model):
 
 
 class PayloadRow(WorkRow):
-    """A work row that contains its payload, in `event_data`."""
+    """The base of inbox and outbox messages, which store their payload in their own `event_data` column."""
 
     message_id = models.UUIDField(primary_key=True)
     message_type = models.CharField(max_length=500)
@@ -125,8 +133,8 @@ def work_constraints(table: str, *timestamps: str) -> list[models.BaseConstraint
 
 def work_indexes(table: str, lane_column: str) -> list[models.Index]:
     """Return the indexes that every work table has. `lane_column` is the column that names the lane."""
-    # `cycle > 0` is always true. PostgreSQL uses a partial index only if a query implies its condition. Queries for
-    # monitoring repeat `cycle > 0` and claims do not, so the planner cannot choose these indexes for claims.
+    # These indexes are for monitoring, and the planner must not choose them for claims. `cycle > 0` ensures that. It is
+    # always true, but PostgreSQL uses a partial index only if the query repeats its condition, which claims do not.
     is_queued = Q(processed_at=None, cycle__gt=0)
     return [
         # For lists ordered by due time.
@@ -144,8 +152,8 @@ def work_indexes(table: str, lane_column: str) -> list[models.Index]:
             fields=[lane_column, "failing_since"],
             condition=is_queued & Q(failing_since__isnull=False),
         ),
-        # For the queued messages of a subject. With `fastupdate`, every search would also have to scan the index's list
-        # of pending entries.
+        # For finding the queued messages of a subject, such as one order. With `fastupdate`, every search would also
+        # have to scan the index's list of pending entries.
         GinIndex(
             KeyTransform("subjects", "failure_detail"),
             name=f"{table}_subject",

@@ -1,4 +1,4 @@
-"""The delivery log, deduplication ids and worker heartbeats."""
+"""Records of the queues' activity: the delivery log, the IDs that detect duplicate messages, and worker heartbeats."""
 
 from datetime import datetime, timedelta
 from typing import Self
@@ -14,8 +14,15 @@ from queues.models.fields import timestamps_in_range
 class DeliveryLogEntry(models.Model):
     """The outcome of one delivery attempt.
 
-    The table is append-only and partitioned by month (see `sql/delivery_log.sql`). Its real primary key is `(id,
-    logged_at)`, but `id` alone is unique because all partitions share one sequence.
+    The table is append-only and partitioned by month (see `sql/delivery_log.sql`). Its real primary key is
+    `(id, logged_at)`, but `id` alone is unique because all partitions share one sequence.
+
+    Attributes:
+        source: The table that the message was queued in, such as "wh_inbox".
+        cycle: The number of the message's stay in its queue. It starts at 1, and each recovery adds 1.
+        outcome: A value of `queues.core.outcomes.OutcomeKind`.
+        worker: The `ServiceInstance.instance_id` of the process that made the attempt.
+        generation: The build (deployed version) of that process.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -61,7 +68,10 @@ class SeenMessage(models.Model):
 
 class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
     def workers(self) -> Self:
-        """Return the Celery workers and the `queues drain` processes, but not the processes of a worker's pool."""
+        """Return one row for each Celery worker or `queues drain` process.
+
+        The child processes in a Celery worker's pool are left out. Their metadata names their parent as "worker".
+        """
         return self.filter(Q(metadata__isnull=True) | ~Q(metadata__has_key="worker"))
 
     def live(self) -> Self:
@@ -71,7 +81,10 @@ class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
 
 
 class ServiceInstance(models.Model):
-    """A worker or one of its processes. `queues.workers.heartbeat` documents the `metadata`."""
+    """The latest heartbeat of a worker, or of one process in a worker's pool.
+
+    `queues.workers.heartbeat` writes these rows, and documents the keys of `metadata`.
+    """
 
     instance_id = models.UUIDField(primary_key=True)
     service_name = models.TextField()
@@ -99,14 +112,16 @@ class ServiceInstance(models.Model):
 
     @property
     def types(self) -> list[str]:
+        """The message types that this process has handlers for."""
         return list((self.metadata or {}).get("types", ()))
 
     @property
     def perspectives(self) -> list[str]:
+        """The perspectives whose events this process can apply."""
         return list((self.metadata or {}).get("perspectives", ()))
 
     @property
     def running_since(self) -> datetime | None:
-        """When the message in the last heartbeat was started, or None if there was none."""
+        """The start time of the message that was running at the last heartbeat, or None if it reported no message."""
         message = (self.metadata or {}).get("message")
         return datetime.fromisoformat(message["started_at"]) if message else None

@@ -1,20 +1,21 @@
-"""The due times of periodic work, and the wake-ups that workers have not received yet."""
+"""The state of the periodic jobs, and of the wake-ups (Celery tasks) that workers have not received yet."""
 
 from django.db import models
 from django.db.models.functions import Now
 
 
 class DueWork(models.Model):
-    """The state of one piece of periodic work. See `queues.maintenance.periodic`.
+    """The due time and the latest run of one periodic job. `queues.maintenance.periodic` manages these rows.
 
-    The row named "tick" is an exception, which `queues.maintenance.ticks` explains.
+    The row named "tick" is not a job. `queues.maintenance.ticks` uses its columns to track whether Celery beat runs.
 
     Attributes:
-        due_at: When the work runs next, or None if that follows from `started_at`, as for a beat entry.
+        due_at: When the job runs next. None if that time is calculated from `started_at`, as for a job that follows a
+            Celery beat schedule.
         started_at: The start of the latest run. It also identifies the run that holds the lease.
         lease_expiry: Set during a run, and renewed by its process. A time in the past means that the process is gone.
-        interruptions: The number of consecutive runs, before the latest, that never ended.
-        error: The masked error of the latest run that ended, or an empty string if that run succeeded.
+        interruptions: The number of consecutive runs that started but never finished, not counting the latest run.
+        error: The masked error of the latest finished run, or an empty string if that run succeeded.
     """
 
     name = models.TextField(primary_key=True)
@@ -33,7 +34,15 @@ class DueWork(models.Model):
 
 
 class PendingWakeup(models.Model):
-    """Wake-ups that a poll has been sending since `first_sent_at`. The worker that receives one deletes the row."""
+    """A request to drain a queue, which was sent as a Celery task (a *wake-up*) that no worker has received yet.
+
+    The row keeps the periodic poll from filling the broker with copies of the request. The worker that receives the
+    wake-up deletes the row. See `queues.maintenance.polling`.
+
+    Attributes:
+        name: The service, the Celery queue and the table to drain, separated by spaces.
+        resend_at: When the wake-up may be sent again, in case it was lost.
+    """
 
     name = models.TextField(primary_key=True)
     first_sent_at = models.DateTimeField(db_default=Now())

@@ -1,4 +1,8 @@
-"""Streams: sequences of messages that are delivered one at a time, in order."""
+"""Streams: sequences of messages that are delivered one at a time, in order.
+
+Inserting a message of a stream creates an `Arrival`. A drainer (the loop that runs messages in a worker) turns arrivals
+into `Stream` rows, and leases those. A `StreamBlock` makes a stream wait for one of its dead letters.
+"""
 
 from django.db import models
 from django.db.models import Q
@@ -12,16 +16,18 @@ class Stream(models.Model):
     Drainers create these rows from `Arrival` rows and delete them when the stream is empty.
 
     Attributes:
+        queue: "wh_inbox", "wh_outbox", or "wh_perspective_events:" followed by a perspective's key.
         due_at: When the first message may run.
-        held_by: The earliest dead letter that blocks the stream; see `StreamBlock`.
-        version: Incremented when messages arrive, so that a stream is not deleted just as it is refilled.
+        lane: The message type, destination or perspective of the first message. None until a drainer has looked it up.
+        held_by: The ID of the earliest dead letter that blocks the stream, or None. See `StreamBlock`.
+        version: Incremented when messages arrive or a block is removed. A trigger then clears `lane`, unless the stream
+            is leased.
     """
 
     pk = models.CompositePrimaryKey("queue", "stream_id")
     queue = models.TextField()
     stream_id = models.UUIDField()
     due_at = models.DateTimeField()
-    # The lane of the next message, or NULL until a drainer has looked it up.
     lane = models.TextField(null=True)
     lease_token = models.UUIDField(null=True)
     lease_expiry = models.DateTimeField(null=True)
@@ -66,7 +72,7 @@ class StreamBlock(models.Model):
 
 
 class Arrival(models.Model):
-    """A notice that a stream has a new message. Appended by a trigger and consumed by drainers.
+    """A notice that drainers must check a stream, usually because it has a new message. Triggers append these rows.
 
     Senders write arrivals instead of updating `Stream` rows, so two transactions that send to the same streams cannot
     deadlock. `dead_letter_id` is set if the message was recovered from a letter.

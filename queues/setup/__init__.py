@@ -1,4 +1,11 @@
 """Install the queues in a project and its database: `migrate`, SQL definitions, system checks and fixtures.
 
-Start with `migrating`.
+Migrations create only the tables. `migrating` extends `migrate` so that it also installs the SQL functions, through
+`definitions`, and `bootstrap` then creates the initial rows. Start reading at `migrating`.
+
+Terms:
+
+- A *definition* is the CREATE statement of a function, view or trigger in one of the `.sql` files.
+- *Drift* is a difference between the database and the migrations or definitions of the installed code.
+- The *host project* is the Django project in which Deadletters is installed.
 """

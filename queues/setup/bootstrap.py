@@ -1,4 +1,4 @@
-"""Create the SQL definitions, log partitions, periodic tasks and subscriptions after `migrate`."""
+"""Complete the database after `migrate`, with everything that depends on the current code or settings."""
 
 from typing import Any
 
@@ -13,7 +13,11 @@ from queues.workers import schedule
 
 
 def after_migrate(using: str, **_: Any) -> None:
-    """Handle `post_migrate`."""
+    """Handle `post_migrate`: install the SQL functions, and create the partitions and rows that the queues need.
+
+    The rows are the Celery beat entries, the periodic jobs, and the subscriptions of perspectives and dead-letter
+    hooks. They are created only if the `queues` app is fully migrated.
+    """
     update_definitions(using)
     if not is_migrated("queues", using):
         return
@@ -23,6 +27,6 @@ def after_migrate(using: str, **_: Any) -> None:
     )
     if has_table("queues.DueWork"):
         periodic.create_rows()
-    subscriptions.adopt_subscriptions()
+    subscriptions.adopt_subscriptions()  # Perspectives that a SQL client has subscribed, rather than the code.
     subscriptions.subscribe()
     hooks.subscribe()

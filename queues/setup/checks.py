@@ -1,4 +1,8 @@
-"""Django system checks for the queues."""
+"""Django system checks for the settings, the database and the Celery configuration that the queues need.
+
+The checks tagged `database` query the database, so a plain `check` skips them. `migrate` and `check --database default`
+run them.
+"""
 
 import os
 import socket
@@ -37,6 +41,7 @@ from queues.workers.wakeups import DRAIN_WAKEUPS
 
 MIN_POSTGRESQL_VERSION = 15
 MAX_NAMES = 20
+"""The maximum number of message types or destinations that one warning lists."""
 
 _MISSING_MESSAGES = {
     SubscriptionKind.PERSPECTIVE: "Events are queued for the perspective {name}, which this build lacks.",
@@ -61,7 +66,7 @@ def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_build_name(**_: Any) -> list[CheckMessage]:
-    """Check that GENERATION names the code that is deployed, rather than nothing or this machine."""
+    """Check that QUEUES["GENERATION"], the name of the deployed build, is set and is not just the host name."""
     if conf().generation == UNVERSIONED:
         message = "The build has no name, so failures are not retried after a deployment."
     elif conf().generation == socket.gethostname():
@@ -74,7 +79,7 @@ def check_build_name(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_routes(**_: Any) -> list[CheckMessage]:
-    """Check the routes to exchanges, without connecting to their brokers."""
+    """Check the outbox routes that publish to a broker through Kombu, without connecting to the broker."""
     messages: list[CheckMessage] = []
     for destination, route in conf().routes.items():
         transport, options = parse_route(route)
@@ -88,7 +93,7 @@ def check_routes(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_time_zones(**_: Any) -> list[CheckMessage]:
-    """Check that datetimes are aware, because they are compared with the database's clock."""
+    """Check that USE_TZ is on. The queues compare datetimes with the database's clock, so they must be aware."""
     if settings.USE_TZ:
         return []
     return [checks.Error("Deadletters needs time zone support.", hint="Set USE_TZ = True.", id="queues.E002")]
@@ -129,7 +134,10 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
 
 @register(deploy=True)
 def check_database_limits(**_: Any) -> list[CheckMessage]:
-    """Check that the project's own connections would notice a silent database. A Unix socket cannot fall silent."""
+    """Check that the default database's OPTIONS have the timeouts that detect an unreachable server or client.
+
+    A connection over a Unix socket is not checked, because it does not cross a network.
+    """
     database = connection.settings_dict
     options = database["OPTIONS"]
     host = database["HOST"] or options.get("host") or options.get("service") or os.environ.get("PGHOST") or "/"
@@ -145,7 +153,7 @@ def check_database_limits(**_: Any) -> list[CheckMessage]:
 
 @register(deploy=True)
 def check_broker_limits(**_: Any) -> list[CheckMessage]:
-    """Check that Celery's connections would notice a silent broker."""
+    """Check that Celery has the timeouts and heartbeats that detect a broker which has stopped responding."""
     celery = current_app.conf
     scheme = str(celery.broker_write_url or celery.broker_url).partition("://")[0]
     if "amqp" in scheme:
@@ -164,7 +172,8 @@ def check_broker_limits(**_: Any) -> list[CheckMessage]:
 
 
 def _is_misrouted(model: type[Model]) -> bool:
-    # django-tenants also runs checks inside a tenant, where its router rightly refuses the shared apps.
+    """Return True if a database router keeps a model of `queues` or `deadletters` off the default database."""
+    # django-tenants also runs checks inside a tenant's schema, where its router rightly refuses to migrate shared apps.
     public_schema = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
     is_in_tenant = getattr(connection, "schema_name", public_schema) != public_schema
     if model._meta.app_label not in APP_LABELS:
@@ -188,7 +197,10 @@ def check_database_version(*, databases: Sequence[str] | None = None, **_: Any) 
 
 @register(checks.Tags.database)
 def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check that the database matches the code. Drift is only a warning, because an error would stop `migrate`."""
+    """Check that the database has this version's migrations and SQL functions, and next month's log partition.
+
+    A mismatch is only a warning, because an error would stop `migrate`, which is the command that fixes it.
+    """
     if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
         return []
     try:
@@ -198,7 +210,7 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
     applied = MigrationRecorder(connection).applied_migrations()
     apps_with_migrations = {app_label for app_label, _name in applied}
     if not apps_with_migrations.issuperset(get_app_labels()):
-        return []  # The first `migrate`, or a removal.
+        return []  # An app is about to be migrated for the first time, or is being removed.
     hint = "`migrate` fixes this. It needs the newest installed version, and the role that owns the tables."
     if drift := describe_drift():
         message = f"The database is not ready for this version of Deadletters. {drift}."
@@ -226,7 +238,7 @@ def check_perspective_declarations(**_: Any) -> list[CheckMessage]:
 
 @register(checks.Tags.database)
 def check_subscriptions(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check the stored perspectives and subscriptions against the code."""
+    """Check that the perspectives and hooks stored in the database match the code, and that none needs a rebuild."""
     if DEFAULT_DB_ALIAS not in (databases or ()) or not is_migrated("queues", DEFAULT_DB_ALIAS):
         return []
     stored = list(Perspective.objects.order_by("key"))
@@ -270,7 +282,10 @@ def _join_names(names: Sequence[str]) -> str:
 
 @register()
 def check_celery(**_: Any) -> list[CheckMessage]:
-    """Check that wake-ups and periodic tasks can reach a worker."""
+    """Check that Celery can deliver the tasks that wake workers, and those of beat.
+
+    Celery needs a broker URL, a serializer that workers accept, and every queue that those tasks are sent to.
+    """
     celery = current_app.conf
     messages: list[CheckMessage] = []
     if not (celery.broker_url or celery.broker_write_url):

@@ -1,9 +1,16 @@
 """Keep the functions, views and triggers in the database equal to their definitions in the `.sql` files.
 
-Migrations change only tables. After the last of them, `migrate` calls `install`, which replaces each object whose
-definition has changed. An installed object has a comment with its app and two digests: of our definition, and of the
-way that PostgreSQL prints the object. The second reveals manual changes, which keep the comment. The comment also tells
-our obsolete objects from those of the host project, which are never dropped.
+Migrations change only tables. After the last migration, `migrate` calls `install`, which replaces each object whose
+definition (its CREATE statement) has changed.
+
+To detect changes, `install` gives each object a PostgreSQL comment like this one:
+
+    Installed by migrate for the app queues: <digest of the definition> <major version>:<digest of the printed object>
+
+- The first digest reveals a change to the `.sql` file.
+- The second is a digest of the object as PostgreSQL prints it, for example with `pg_get_functiondef`. It reveals a
+  manual `CREATE OR REPLACE`, which keeps the comment.
+- The prefix marks the object as ours. Our obsolete objects are dropped, but those of the host project never are.
 """
 
 import hashlib
@@ -21,10 +28,13 @@ from psycopg import errors
 
 from queues.db import as_dict, read_rows
 
+# Matches `CREATE FUNCTION f(a text) RETURNS text LANGUAGE sql AS $$ SELECT a $$;`. The `header` is everything between
+# the name and ` AS $$`. A view or trigger has no `body`, so its `header` is the whole rest of the statement.
 _STATEMENT = re.compile(
     r"CREATE (?P<kind>FUNCTION|VIEW|TRIGGER) (?P<name>\w+)(?P<header>[^;]*?)(?:\sAS \$\$(?P<body>.*)\$\$)?;", re.DOTALL
 )
 _COMMENT_PREFIX = "Installed by migrate for the app"
+# Lists the functions, views and triggers of a schema: those with the given name, or all of them if the name is empty.
 _INSTALLED_SQL = """
 SELECT kind, name, identity, coalesce(comment, '') AS comment, body, is_enabled,
        -- Printing a view or trigger locks its tables, so leave the host's alone.
@@ -44,6 +54,8 @@ SELECT kind, name, identity, coalesce(comment, '') AS comment, body, is_enabled,
        ) installed(kind, oid, name, identity, comment, body, is_enabled)
  WHERE %(name)s IN (name, '')
 """
+# Describes the objects outside `names` that depend on the tables and views in `names`. The three parts find views,
+# foreign keys, and finally row security policies, functions and triggers.
 _DEPENDENTS_SQL = """
 WITH ours AS (SELECT oid FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relname = ANY (%(names)s))
 SELECT pg_describe_object('pg_class'::regclass, r.ev_class, 0)
@@ -63,12 +75,15 @@ _renderers: dict[str, Callable[[], str]] = {}
 
 
 class Installed(NamedTuple):
-    """An object in the database.
+    """A function, view or trigger that exists in the database.
 
     Attributes:
-        identity: Names the object in a DROP statement.
-        body: The body of a function.
-        printed: The server's major version, a colon, and a digest of the way that it prints the object.
+        kind: "FUNCTION", "VIEW" or "TRIGGER".
+        identity: The object as a DROP statement names it, such as `f(text)` or `my_trigger ON my_table`.
+        comment: The object's PostgreSQL comment, or an empty string.
+        body: The body of a function, or None for a view or trigger.
+        is_enabled: False for a disabled trigger.
+        printed: The server's major version, a colon, and a digest of the object as the server prints it.
     """
 
     kind: str
@@ -81,7 +96,12 @@ class Installed(NamedTuple):
 
 
 class Definition(NamedTuple):
-    """A CREATE statement. `header` is the text after the name, without the body of a function."""
+    """The CREATE statement of a function, view or trigger, parsed from a `.sql` file.
+
+    Attributes:
+        header: The text after the name. For a function, it ends before the body.
+        body: The text between the `$$` quotes of a function, or None for a view or trigger.
+    """
 
     app_label: str
     kind: str
@@ -96,10 +116,11 @@ class Definition(NamedTuple):
 
     @property
     def comment(self) -> str:
+        """The start of the installed object's comment: the app, and a digest of this definition."""
         return f"{_COMMENT_PREFIX} {self.app_label}: {hashlib.sha256(self.sql.encode()).hexdigest()[:16]}"
 
     def is_up_to_date(self, objects: Iterable[Installed]) -> bool:
-        """Return True if one of the objects was created from this definition and has not been changed since."""
+        """Return True if one of `objects` was created from this definition, is enabled, and has not changed since."""
         expected = (self.comment, self.body, True)
         for installed in objects:
             comment, _, printed = installed.comment.rpartition(" ")
@@ -163,7 +184,10 @@ def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
 
 
 def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str]) -> set[str]:
-    """Describe the host's views, foreign keys, functions, policies and triggers that use these tables or our views."""
+    """Return descriptions of the host project's database objects that depend on `tables` or on our views.
+
+    The objects can be views, foreign keys, functions, row security policies and triggers.
+    """
     with _open_schema(connection) as (cursor, schema):
         owned = [installed.name for installed in _list_owned(cursor, schema, get_app_labels())]
         cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": [*tables, *owned]})
@@ -173,7 +197,18 @@ def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str])
 def _replace(
     cursor: CursorWrapper, schema: str, definition: Definition, definitions: list[Definition], owned: list[Installed]
 ) -> list[Installed]:
-    """Create or replace one object. Return those of the `owned` objects that had to be dropped."""
+    """Create or replace the object of `definition`, and write its comment.
+
+    Args:
+        cursor: A cursor from `_open_schema`.
+        schema: The quoted name of the schema.
+        definition: The definition to install.
+        definitions: All definitions, in dependency order.
+        owned: The objects that our apps have installed.
+
+    Returns:
+        The objects of `owned` that had to be dropped.
+    """
     dropped = []
     old_identities = {installed.identity for installed in _list_installed(cursor, schema, definition.name)}
     try:
@@ -183,13 +218,15 @@ def _replace(
         # PostgreSQL cannot change a function's result or argument names in place, or remove a column from a view.
         if not isinstance(error.__cause__, errors.InvalidFunctionDefinition | errors.InvalidTableDefinition):
             raise
+        # Drop the object and those of ours whose header mentions it. `install` creates them again later in its loop.
         dependents = [candidate for candidate in definitions if re.search(rf"\b{definition.name}\b", candidate.header)]
         names = {definition.name, *(dependent.name for dependent in dependents)}
         dropped = [installed for installed in owned if installed.name in names]
         _drop(cursor, dropped, definitions)
         cursor.execute(definition.sql)
 
-    # A function with other argument types, or a trigger on another table, was created beside the old one.
+    # If a function's argument types or a trigger's table have changed, CREATE OR REPLACE has added a second object with
+    # the same name. The new object is the one that did not exist before, or else the one with this definition's body.
     same_name = _list_installed(cursor, schema, definition.name)
     variants = [installed for installed in same_name if installed.kind == definition.kind]
     new = max(variants, key=lambda variant: (variant.identity not in old_identities, variant.body == definition.body))
@@ -201,7 +238,10 @@ def _replace(
 
 
 def _drop(cursor: CursorWrapper, objects: list[Installed], definitions: list[Definition]) -> None:
-    """Drop objects in reverse dependency order. Without CASCADE, an object of the host that needs one is an error."""
+    """Drop objects in reverse dependency order.
+
+    There is no CASCADE, so the statement fails if an object of the host project depends on one of them.
+    """
     positions = {definition.name: position for position, definition in enumerate(definitions)}
 
     def get_drop_order(installed: Installed) -> tuple[bool, int, str]:
@@ -219,12 +259,12 @@ def _find_obsolete(owned: list[Installed], definitions: list[Definition]) -> lis
 
 
 def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -> list[Installed]:
-    """Return the objects that the apps have installed."""
+    """Return the database objects that belong to the apps, according to their comment or else their name."""
     objects = _list_installed(cursor, schema)
     owned: list[Installed] = []
     for label in app_labels:
         commented = [installed for installed in objects if installed.comment.startswith(f"{_COMMENT_PREFIX} {label}")]
-        # A manual change or a restore without comments leaves only the name to go by.
+        # An object loses its comment if it is recreated by hand, or restored without comments. Match it by name then.
         defined_names = {definition.name for definition in _load(schema, [label])}
         uncommented_names = defined_names - {installed.name for installed in commented}
         owned += commented + [installed for installed in objects if installed.name in uncommented_names]
@@ -232,6 +272,7 @@ def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -
 
 
 def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:
+    """Return the schema's functions, views and triggers, whoever owns them. A `name` selects those with that name."""
     cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name, "prefix": _COMMENT_PREFIX})
     major_version = cursor.db.get_database_version()[0]
     return [
@@ -261,6 +302,7 @@ def _load(schema: str, app_labels: Sequence[str]) -> list[Definition]:
 
 @cache
 def _load_all(schema: str) -> list[Definition]:
+    """Render and parse the definitions of all registered apps, for installation in `schema`."""
     definitions = [definition for label in get_app_labels() for definition in parse(label, _renderers[label]())]
     tables = {model._meta.db_table for label in _renderers for model in apps.get_app_config(label).get_models()}
     names = tables | {definition.name for definition in definitions}
@@ -286,11 +328,16 @@ def parse(app_label: str, sql: str) -> list[Definition]:
 
 
 def _bind_to_schema(definition: Definition, schema: str, names: Collection[str]) -> Definition:
-    """Make a function independent of its caller's search_path. PostgreSQL does this itself for views and triggers."""
+    """Return a definition whose function finds our objects in `schema`, whatever its caller's search_path is.
+
+    `names` are the names of our tables, views and functions. A view or trigger is returned unchanged, because
+    PostgreSQL resolves its names when it is created.
+    """
     if definition.body is None:
         return definition
     if re.search(r"LANGUAGE sql (STABLE|IMMUTABLE)", definition.header) and "SET " not in definition.header:
         # A SET clause would stop the planner from inlining this function, so qualify the names instead.
+        # For example, `FROM wh_inbox` becomes `FROM public.wh_inbox`. A word after a dot or a quote is left alone.
         body = re.sub(
             r"(?<![\w.'])\w+", lambda word: f"{schema}.{word[0]}" if word[0] in names else word[0], definition.body
         )

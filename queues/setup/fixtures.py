@@ -1,4 +1,11 @@
-"""Support for `loaddata`. A dump contains the counters and queued events, so triggers must not create them again."""
+"""Make `loaddata` restore a dump of the queue tables correctly.
+
+Signal receivers, which act only on fixture rows (`raw=True`), solve three problems:
+
+- Inserting a row fires triggers that count messages and queue events. A dump already contains those results.
+- `migrate` creates some rows, such as subscriptions, that the dump contains under other IDs.
+- The `position` columns, which order messages and events, have sequences that `loaddata` does not reset.
+"""
 
 from typing import Any
 
@@ -27,7 +34,11 @@ def connect_receivers() -> None:
 
 
 def replace_defaults(*models: type[Model]) -> None:
-    """Let a fixture's row replace its equivalent, which `migrate` or `flush` has created with another ID."""
+    """Make `loaddata` delete an existing row that has the same unique key as a fixture row, but another ID.
+
+    `migrate` and `flush` create default rows, which would otherwise conflict with their copies in a dump. Each of the
+    `models` must have exactly one `UniqueConstraint`, which defines the key.
+    """
 
     def delete_equivalent(*, sender: type[Model], instance: Model, raw: bool, using: str, **_: Any) -> None:
         if raw:
@@ -41,7 +52,10 @@ def replace_defaults(*models: type[Model]) -> None:
 
 
 def suspend_triggers(parameter: str, *models: type[Model]) -> None:
-    """Set a PostgreSQL parameter to 'on' while a fixture row is saved. The tables' triggers check that parameter."""
+    """Make `loaddata` set the PostgreSQL setting `parameter` to 'on' while it saves a row of one of the `models`.
+
+    The triggers of those tables read the setting, and skip the work whose results the dump already contains.
+    """
 
     def toggle(*, signal: object, raw: bool, using: str, **_: Any) -> None:
         if raw:
@@ -55,8 +69,11 @@ def suspend_triggers(parameter: str, *models: type[Model]) -> None:
 
 
 def _advance_position(*, instance: WorkRow | StoredEvent, raw: bool, using: str, **_: Any) -> None:
-    """Order new messages after the loaded ones. `loaddata` only resets the sequences of primary keys."""
-    if raw and isinstance(instance.position, int):  # A fixture may leave it out.
+    """Advance the table's `position` sequence past a loaded row, so that new rows are ordered after it.
+
+    `loaddata` itself resets only the sequences of primary keys.
+    """
+    if raw and isinstance(instance.position, int):  # A fixture may leave out the position.
         with connections[using].cursor() as cursor:
             cursor.execute(
                 "SELECT setval(name, greatest(nextval(name), %s)) FROM pg_get_serial_sequence(%s, 'position') name",
@@ -65,7 +82,11 @@ def _advance_position(*, instance: WorkRow | StoredEvent, raw: bool, using: str,
 
 
 def _keep_stream_order(*, instance: StoredEvent, raw: bool, using: str, **_: Any) -> None:
-    """Move a stream's later events behind one that was loaded after them, from a fixture without positions."""
+    """Keep the positions of a stream's events in version order while a fixture is loaded.
+
+    If a fixture has no positions, its events get them in the order of loading. So when version 1 is loaded after
+    version 2, version 2 needs a new, higher position.
+    """
     if not raw:
         return
     events = StoredEvent.objects.using(using)

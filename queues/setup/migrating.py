@@ -1,4 +1,15 @@
-"""Extend `migrate`: reject unusable databases, bound lock waits, explain failures and install the SQL definitions."""
+"""Extend Django's `migrate` command for the `queues` and `deadletters` apps.
+
+`before_migrate` receives the migration plan before it runs, and changes the planned migrations in memory, so that they:
+
+- refuse a database that is too old, or that already has tables with our names;
+- install the *definitions* (the SQL functions, views and triggers of `queues.setup.definitions`) in the same
+  transaction as the last migration, and drop them when an app is migrated to zero;
+- wait only briefly for locks, and explain a failure (`GuardedOperations`).
+
+The functions from `update_definitions` onwards compare the database with the installed code. A migration is identified
+by an `(app_label, name)` pair, as in Django's `MigrationRecorder`.
+"""
 
 import pkgutil
 import re
@@ -28,7 +39,10 @@ LOCK_TIMEOUT_SECONDS = 5
 DEPENDENTS_ADVICE = "Save the definitions of these objects of yours, and drop them"
 
 before_removal = Signal()
-"""Sent with an app's config when it is migrated to zero, in that transaction and before its permissions are deleted."""
+"""Sent when one of our apps is being migrated to zero. The sender is the app's `AppConfig`.
+
+Receivers run in the migration's transaction, before the app's permissions are deleted.
+"""
 
 
 def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any) -> None:
@@ -57,6 +71,10 @@ def _extend_plan(
     applied: set[tuple[str, str]],
     plan: Sequence[tuple[Migration, bool]],
 ) -> None:
+    """Add our checks and operations to the planned migrations of the apps in `labels`.
+
+    `plan` has Django's `(migration, is_backwards)` pairs, and `applied` has the migrations that are already applied.
+    """
     ours = [(migration, is_backwards) for migration, is_backwards in plan if migration.app_label in labels]
     forwards = [migration for migration, is_backwards in ours if not is_backwards]
     backwards = [migration for migration, is_backwards in ours if is_backwards]
@@ -79,16 +97,18 @@ def _extend_plan(
 
 
 def _is_disabled(app_label: str) -> bool:
-    """Return True if Django skips the app's migrations."""
+    """Return True if MIGRATION_MODULES disables the app's migrations, as `pytest --no-migrations` does."""
     # pytest-django replaces this dictionary with an object that has no get().
     return app_label in settings.MIGRATION_MODULES and settings.MIGRATION_MODULES[app_label] is None
 
 
 def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], plan: Sequence[Migration]) -> None:
-    """Apply all migrations of the apps to a database that has none of their tables.
+    """Create the apps' tables by applying their migrations directly, when the project has disabled migrations.
 
-    Without migrations, Django would create the tables from the models, which cannot describe partitions or identity
-    columns. It skips tables that exist. This changes no existing table, so it is safe outside tests too.
+    Django would otherwise create the tables from the models, which cannot describe partitions or identity columns.
+    Because this function runs first, Django finds that the tables exist, and skips them.
+
+    The function refuses a database that already has any of the tables, so it is safe outside tests too.
     """
     remedy = "If this is a test database that was kept, recreate it: pass --create-db, or leave out --keepdb."
     for label in app_labels:
@@ -104,7 +124,9 @@ def _create_tables(connection: BaseDatabaseWrapper, app_labels: Sequence[str], p
                 for key in [*migration.replaces, (label, name)]:
                     recorder.record_applied(*key)
     for migration in plan:
-        if migration.app_label in app_labels:  # Django still plans `queues` if only `deadletters` is disabled.
+        # If only `deadletters` is disabled, Django still plans the migrations of `queues`. They were applied above, so
+        # keep them from changing the database again.
+        if migration.app_label in app_labels:
             migration.operations = [SeparateDatabaseAndState(state_operations=migration.operations)]  # type: ignore[misc]
 
 
@@ -152,15 +174,21 @@ def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str, 
 
 
 def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migration]) -> None:
-    """Drop an app's definitions with the first migration that is unapplied, and delete related rows with the last."""
+    """Add clean-up operations to the migrations that take an app back to zero.
+
+    `migrations` is in the order in which they will be unapplied. The first one also drops the app's SQL functions,
+    views and triggers. The last one also deletes the app's rows in other apps' tables, such as its permissions.
+    """
     first, last = migrations[0], migrations[-1]
 
     def uninstall(historical_apps: Apps, _schema_editor: Any) -> None:
-        # Refuse now, instead of when the app is half removed. The database may have the tables of an earlier version.
+        # If objects of the host project depend on the tables, refuse now, before the app is half removed.
+        # Use the historical models, because the database may have the tables of an earlier version.
         tables = [model._meta.db_table for model in historical_apps.get_app_config(first.app_label).get_models()]
         _refuse_to_drop(definitions.find_host_dependents(connection, tables))
         definitions.uninstall(connection, first.app_label)
 
+    # Django unapplies a migration's operations from last to first.
     first.operations = [*first.operations, RunPython(RunPython.noop, uninstall)]  # type: ignore[misc]
     if connection.alias == DEFAULT_DB_ALIAS:
         delete = RunPython(RunPython.noop, lambda *_: _delete_related_rows(last.app_label))
@@ -168,7 +196,7 @@ def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migratio
 
 
 def _delete_related_rows(app_label: str) -> None:
-    """Delete the periodic tasks, groups, content types and permissions of an app that is being removed."""
+    """Delete the Celery beat entries, auth groups, content types and permissions of an app that is being removed."""
     before_removal.send(apps.get_app_config(app_label))
     if has_table("django_celery_beat.PeriodicTask"):
         schedule.delete_database_entries(app_label)
@@ -179,7 +207,10 @@ def _delete_related_rows(app_label: str) -> None:
 
 
 def guard(migration: Migration) -> None:
-    """Give a planned, atomic migration a lock timeout, and make it raise a `CommandError` with advice if it fails."""
+    """Wrap a migration's operations in `GuardedOperations`, which adds a lock timeout and explains failures.
+
+    A migration that is not atomic, or is already wrapped, is left unchanged.
+    """
     if migration.atomic and not any(isinstance(operation, GuardedOperations) for operation in migration.operations):
         migration.operations = [GuardedOperations(migration)]  # type: ignore[misc]
 
@@ -205,7 +236,11 @@ class GuardedOperations(SeparateDatabaseAndState):
 
     @contextmanager
     def _run_guarded(self, connection: BaseDatabaseWrapper, state: ProjectState) -> Iterator[None]:
-        """Also fail if the host loses an object, because Django drops tables and columns with CASCADE."""
+        """Run a block with the lock timeout, and raise `CommandError` if the block drops a host project's object.
+
+        Django drops tables and columns with CASCADE, which would silently drop the views and foreign keys that the host
+        project has built on them.
+        """
         tables = _list_tables(state, definitions.get_app_labels())
         with _with_lock_timeout_and_advice(connection, self.action):
             dependents = definitions.find_host_dependents(connection, tables)
@@ -230,7 +265,11 @@ def _refuse_to_drop(objects: Collection[str]) -> None:
 
 @contextmanager
 def _with_lock_timeout_and_advice(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
-    """Fail rather than wait long for a lock, because later queries queue behind the wait. Needs a transaction."""
+    """Run a block with a lock timeout, and turn a database error into a `CommandError` that says what to do.
+
+    The timeout matters because other queries on a table queue up behind a statement that waits for its lock. The caller
+    must be in a transaction. `action` starts the error message, as in "The migration X failed".
+    """
     try:
         _limit_lock_waits(connection)
         yield
@@ -260,7 +299,10 @@ def _limit_lock_waits(connection: BaseDatabaseWrapper) -> None:
 
 
 def update_definitions(using: str) -> None:
-    """Install the definitions that changed without a migration."""
+    """Bring the SQL functions, views and triggers of the fully migrated apps up to date.
+
+    A new version can change the `.sql` files without having a migration, so this runs after every `migrate`.
+    """
     connection = connections[using]
     if connection.vendor != "postgresql":
         return
@@ -322,7 +364,11 @@ def has_table(model_label: str) -> bool:
 
 
 def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list[str]:
-    """Return the apps whose tables fit their definitions. The tables of a newer version do not."""
+    """Return our apps whose `applied` migrations are exactly those of the installed code.
+
+    Only these apps have the tables that their SQL functions expect. An app is left out if a migration is pending, or if
+    a newer version has migrated it.
+    """
     migrated = []
     for label in definitions.get_app_labels():
         applied_for_app = {(app_label, name) for app_label, name in applied if app_label == label}
@@ -357,6 +403,8 @@ def _import_migration(app_label: str, name: str) -> Any:
 
 
 def _list_migrations(app_label: str) -> set[tuple[str, str]]:
-    # A MigrationLoader would import every migration of the host project, after each of its transactional tests.
+    """Return the `(app_label, name)` of each migration file that the installed app has."""
+    # Django's MigrationLoader would import every migration of the host project. That is too slow, because this function
+    # also runs after each of the project's transactional tests.
     directory = Path(apps.get_app_config(app_label).path, "migrations")
     return {(app_label, module.name) for module in pkgutil.iter_modules([str(directory)])}

@@ -1,6 +1,25 @@
-"""Render the `.sql` files, which define the functions, views and triggers that `queues.setup.definitions` installs.
+"""The PostgreSQL functions, views and triggers of the queues, and the code that renders their templates.
 
-`docs/sql.md` explains the templates, every placeholder, the lock order and the planner workarounds.
+Each `.sql` file is a template with `{{placeholders}}`. `render_definitions` fills them in, and `migrate` installs the
+result through `queues.setup.definitions`. Start reading at `claim.sql`, and continue with `outcomes.sql`.
+
+Terms:
+
+- A *work table* holds queued messages: `wh_inbox`, `wh_outbox` or `wh_perspective_events`. It is also called a
+  *source*. A file that contains `{{work}}` is rendered once for each work table, with the table's name in that place.
+- A *queue* is the inbox, the outbox, or the events of one perspective.
+- A *lane* is the part of a queue that has one message type (inbox), destination (outbox) or perspective.
+- A *drainer* is the loop in a worker that claims messages and runs their handlers. Its claim is a *lease*, which
+  expires unless the drainer renews it.
+- A *stream* is a sequence of messages that must run in order. It has a row in `wh_streams`. A message without a stream
+  is *unordered*.
+- An *arrival* is a row of `wh_arrivals`, which tells drainers to check a stream for messages.
+- A dead letter can *block* its stream, so that the later messages wait until the letter is recovered or given up.
+- A *suspect* is a message that may have been running when its worker crashed. Its next attempt runs in isolation.
+- To *refund* an attempt is to add 1 to the message's `releases`, so that the attempt does not count towards the cap.
+
+Arguments start with `p_`, and local variables with `v_`. `docs/sql.md` explains every placeholder, the lock order and
+the workarounds for the query planner.
 """
 
 import re
@@ -39,11 +58,13 @@ FILES = [
     "stalls.sql",
 ]
 
-# The value of `{{planned}}`.
+# The value of `{{planned}}`, for functions whose best plan depends on the size of a table. Each call is planned anew,
+# so that a plan for an empty table is never reused on a full one.
 PLANNER_SETTINGS = (
     " SET plan_cache_mode = force_custom_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off"
 )
 
+# The values that the inbox and the outbox share.
 _MESSAGE_PLACEHOLDERS = {
     "id": "message_id",
     "type": "w.message_type",
@@ -78,11 +99,21 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "bytes": "coalesce(w.envelope_bytes, 0)",
     },
 }
-"""The placeholder values for each work table."""
+"""The placeholder values for each work table. The SQL expressions use the alias `w` for that table.
+
+- `work`: the table's name.
+- `id`: its primary key column.
+- `type`: the value that selects the handler of a row.
+- `bytes`: the size of a row's payload.
+- `queue`: the name of a row's queue, as `wh_streams` stores it.
+- `in_queue`: an `AND` condition that selects the queue named by `p_queue`. Empty if the table is a single queue.
+- `lane`: a row's lane. `lanes` says the same in words, for comments.
+- `has_unordered`: whether the table can have messages without a stream.
+"""
 
 
 def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
-    """Return a placeholder for each member, such as `FailureReason.UNKNOWN` with the value `99`."""
+    """Return SQL template placeholders for the members of enums, such as `{"FailureReason.UNKNOWN": "99"}`."""
     return {f"{enum.__name__}.{member.name}": str(member.value) for enum in enums for member in enum}
 
 
@@ -92,6 +123,7 @@ CONSTANTS = {
     "all_streams": f"'{ALL_STREAMS}'::uuid",
     "catching_up": str(CATCHING_UP),
     "hook_prefix": f"'{hooks.PREFIX}'",
+    # Planner settings for functions that only look up rows by key. One cached plan then suits every table size.
     "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
 }
 
@@ -109,17 +141,17 @@ class RunPostgreSQL(RunSQL):
 
 
 def render_definitions() -> str:
-    """Return the SQL of this app's files."""
+    """Render all SQL templates of the `queues` app, and return them as one script."""
     return render_files([SQL_DIR / name for name in FILES], WORK_TABLES, CONSTANTS)
 
 
 def render_files(paths: Iterable[Path], tables: Mapping[str, Mapping[str, str]], constants: Mapping[str, str]) -> str:
-    """Return the SQL of several files.
+    """Render SQL templates, and return them as one script.
 
     Args:
-        paths: The files.
-        tables: Placeholder values by table name, used for a file that contains `{{work}}`.
-        constants: Placeholder values for every file.
+        paths: The template files, in the order in which their SQL must run.
+        tables: The placeholder values of each work table. A file that contains `{{work}}` is rendered once per table.
+        constants: The placeholder values that every file can use.
     """
     rendered = []
     for path in paths:
@@ -131,7 +163,9 @@ def render_files(paths: Iterable[Path], tables: Mapping[str, Mapping[str, str]],
 
 
 def render_sql(template: str, context: Mapping[str, str]) -> str:
-    """Fill in `{{placeholders}}`. `{{planned}}` is always available and expands to `PLANNER_SETTINGS`.
+    """Return a template with each `{{placeholder}}` replaced by its value in `context`.
+
+    `{{planned}}` is always available, and expands to `PLANNER_SETTINGS`.
 
     Raises:
         KeyError: The template uses a placeholder that has no value.

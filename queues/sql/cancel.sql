@@ -1,13 +1,19 @@
--- Deletes an inbox message that no worker has claimed or attempted, and forgets its ID. Returns false for any other
--- message, and then keeps no lock.
+-- The SQL behind queues.cancel(), with which a sender withdraws a message before it runs.
+
+-- Deletes an inbox message that no worker has claimed or attempted, and returns true. The message's ID is also deleted
+-- from wh_message_deduplication, so that the ID can be sent again.
+--
+-- Returns false, and keeps no lock, if the message is missing, claimed, attempted, stopped by an operator, recovered
+-- from a dead letter, or a call of a dead-letter hook.
 --
 -- The caller's transaction may stay open for a long time, so it must hold no lock that a drainer waits for. Drainers
--- skip a locked message, but they would wait for a locked stream. The stream is therefore neither locked nor read.
--- Instead, every claim sets the message's instance_id, and the lock on that one row decides a race.
+-- skip a locked message, but they would wait for a locked stream. This function therefore neither locks nor reads the
+-- stream. Instead, every claim sets instance_id on the message's own row. Whoever locks that row first wins: either
+-- the claim skips the message, or this function sees instance_id and returns false.
 --
 -- The delete trigger counts the message as removed. The count of sent messages is not reduced, because Prometheus
 -- would mistake that for a restart of the counter.
--- Lock order: the deduplication ID, then the message, as when a message is sent.
+-- Lock order: the row in wh_message_deduplication, then the message. Sending a message uses the same order.
 CREATE FUNCTION queues_cancel(p_message uuid) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_stream uuid;
@@ -15,20 +21,24 @@ BEGIN
     PERFORM FROM wh_message_deduplication d WHERE d.message_id = p_message FOR UPDATE;
     DELETE FROM wh_inbox w
      WHERE w.message_id = p_message
-       -- As a condition that no partial index matches, this leaves the primary key as the only plan.
+       -- IS TRUE hides this condition from the partial indexes, so that the planner must use the primary key.
+       -- A due time of queues_never() means that an operator has stopped the message.
        AND (w.processed_at IS NULL AND w.scheduled_for < queues_never()) IS TRUE
        AND w.instance_id IS NULL AND w.attempts = 0
        AND w.dead_letter_id IS NULL AND NOT starts_with(w.message_type, {{hook_prefix}})
     RETURNING w.stream_id INTO STRICT v_stream;
-    -- This comes last, because another transaction may have cancelled the message and sent it again during the wait.
+    -- Delete the ID last. While the statements above waited for a lock, another transaction may have cancelled the
+    -- message and sent it again, which creates a new row for the ID.
     DELETE FROM wh_message_deduplication d WHERE d.message_id = p_message;
 
-    -- Until the commit, drainers can still schedule the stream for this message. An arrival makes them look again.
+    -- Until this transaction commits, drainers still see the message, and may give its due time to the stream. A row in
+    -- wh_arrivals makes them check the stream again afterwards.
     IF v_stream IS NOT NULL THEN
         INSERT INTO wh_arrivals (queue, stream_id) VALUES ('wh_inbox', v_stream);
     END IF;
     RETURN true;
 EXCEPTION WHEN no_data_found THEN
-    -- The exception releases the locks. A DELETE that has waited for a claim locks the row even though it skips it.
+    -- INTO STRICT raises this if no message was deleted. Unlike a plain RETURN, an exception releases the locks. That
+    -- matters because a DELETE that has waited for a claim locks the row, even if it then does not delete the row.
     RETURN false;
 END $$;

@@ -1,7 +1,11 @@
 -- Updates the circuit breakers of outbox destinations, and returns those whose state changed.
 --
--- A success closes a circuit. Consecutive failures open it until retry_at, when one trial message is let through
--- (half open). A failed trial reopens it for longer. Failures reported while it is open are ignored.
+-- A circuit breaker stops drainers from publishing to a destination that is down. Its states are:
+--   closed     Messages flow. Any success leads to this state.
+--   open       There were too many consecutive failures. Messages wait until retry_at, and failures that are reported
+--              before then are ignored.
+--   half_open  After retry_at, a claim has let one trial message through (see claim.sql). If the trial fails, the
+--              circuit opens again for a longer time.
 --
 -- Arguments:
 --   p_statuses   One {name, failures, wait_ms, error} per destination. failures = 0 reports a success. A positive
@@ -21,6 +25,7 @@ DECLARE
     v_failed varchar[] := ARRAY(
         SELECT n.name FROM jsonb_to_recordset(p_statuses) AS n(name varchar, failures integer) WHERE n.failures > 0);
 BEGIN
+    -- A destination gets its row at its first failure. Then lock all the rows that may change.
     INSERT INTO queues_circuits (name)
     SELECT f FROM unnest(v_failed) AS f ORDER BY f
     ON CONFLICT (name) DO NOTHING;
@@ -28,6 +33,7 @@ BEGIN
      WHERE d.name = ANY (v_failed) OR d.name = ANY (v_succeeded) AND (d.state <> 'closed' OR d.failures > 0)
      ORDER BY d.name FOR UPDATE;
 
+    -- Successes close their circuits. The self-join provides the state from before the update.
     RETURN QUERY
     WITH closed AS (
         UPDATE queues_circuits d
@@ -38,9 +44,11 @@ BEGIN
     )
     SELECT w.name, w.state, w.retry_at FROM closed w WHERE w.old_state <> 'closed';
 
+    -- Failures are counted, and open their circuits at the threshold.
     RETURN QUERY
     WITH counted AS (
-        -- Failures beyond the threshold are the backoff exponent. Capping it at 60 prevents an overflow.
+        -- A closed circuit counts up to the threshold. Each failed trial then adds 1, and this excess is the exponent
+        -- of the backoff. Capping the excess at 60 prevents an overflow.
         SELECT d.id, n.error, n.wait_ms, d.state AS old_state,
                CASE d.state WHEN 'closed' THEN least(d.failures + n.failures, p_threshold)
                             ELSE least(d.failures + 1, p_threshold + 60) END AS failures

@@ -1,17 +1,32 @@
 -- Finding, claiming, renewing and releasing messages of {{work}}.
 --
--- A drainer claims from one lane at a time. In this table, the lane is {{lanes}}. A message with a stream is
--- leased through its wh_streams row, which keeps the stream in order. An unordered message is leased on its own row.
+-- A drainer is the loop in a worker that runs messages. It claims them from one lane at a time, where a lane is the
+-- messages of one type (inbox), destination (outbox) or perspective. In this table, the lane is {{lanes}}.
+-- A claim is a lease: if the drainer stops renewing it, another drainer takes over.
 --
--- Common arguments: p_queue is the queue's name in wh_streams, and p_token identifies the lease.
+-- A stream is a sequence of messages that must run in order. Its messages are leased together, through the stream's row
+-- in wh_streams. An unordered message has no stream, and is leased on its own row.
 --
--- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds. Two workarounds recur here:
--- - Lanes are compared as row ranges, such as (lane, scheduled_for) >= (...). Only the lane index fits such a condition.
---   With outdated statistics, the planner could otherwise choose an index that reads the rows of every lane.
--- - "version > 0" is always true. It admits the partial index wh_streams_due. Lookups of one stream leave it out, so that
---   they cannot scan that index instead of using the stream's key.
+-- A drainer uses this file in these steps:
+--   1. queues_admit_streams prepares the streams that have new messages.
+--   2. queues_list_lanes and queues_due_lanes find the lanes that have work.
+--   3. queues_claim_unordered or queues_claim_streams leases messages. Start reading at the first of these.
+--   4. queues_renew extends the lease, and queues_release ends it. Results are recorded in outcomes.sql.
+--
+-- Common arguments:
+--   p_queue       The queue's name in wh_streams. Each perspective is a queue of its own.
+--   p_token       The ID of the lease.
+--   p_lease       The duration of the lease.
+--   p_instance    The ID of the drainer's process.
+--   p_generation  The drainer's build. A message with only_generation is reserved for that build.
+--
+-- docs/sql.md explains the placeholders, the lock order and the planner workarounds. Two workarounds recur here:
+-- - Lanes are compared as row ranges, such as (lane, scheduled_for) >= (...). Only the lane index fits such a
+--   condition. With outdated statistics, the planner could otherwise choose an index that reads the rows of every lane.
+-- - "version > 0" is always true. The index wh_streams_due is partial on this condition, so only queries that repeat it
+--   can use that index. Lookups of one stream leave the condition out, so that they must use the stream's key.
 
--- The columns that a claim returns. Bodies are loaded separately.
+-- The columns that a claim returns. The drainer loads the payloads separately.
 CREATE VIEW queues_claimed_{{work}} AS
 SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type, {{lane}} AS lane,
        w.scheduled_for, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
@@ -21,7 +36,8 @@ SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type
   FROM {{work}} w;
 
 -- Ends the lease on streams that the caller has locked, and gives each stream the lane and due time of its next
--- message. An empty stream is deleted unless it is blocked. The arrival of a later message creates it again.
+-- message. An empty stream is deleted, unless a dead letter blocks it (held_by). A later message creates the row again.
+-- A blocked stream with nothing to run gets the due time queues_never().
 --
 -- p_generation: if given, a stream whose next message is reserved for another build is postponed, so that it does not
 -- stay ahead of the streams that this build can run.
@@ -56,8 +72,11 @@ BEGIN
      WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.stream_id = h.stream_id AND NOT h.is_finished;
 END $$;
 
--- Creates stream rows for up to p_limit arrivals, and assigns up to p_limit due streams without a lane to the lane of
--- their next message. Returns true if either limit was reached. Locks: arrivals, then streams.
+-- Makes the streams that have new messages claimable. Returns true if more may remain.
+--
+-- First consumes up to p_limit arrivals, the rows of wh_arrivals that announce new messages, and creates or wakes their
+-- streams. Then gives up to p_limit due streams that have no lane the lane of their next message.
+-- Locks: arrivals, then streams.
 CREATE FUNCTION queues_admit_streams_{{work}}(p_queue text, p_limit integer) RETURNS boolean
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -107,8 +126,9 @@ LANGUAGE sql STABLE{{planned}} AS $$
     ORDER BY lane LIMIT p_limit
 $$;
 
--- Returns a row (lane, 'streams' or 'unordered') for each of p_lanes that has unclaimed work of that kind, due for at
--- least p_overdue. Locks nothing.
+-- Returns those of p_lanes that have unclaimed messages which have been due for at least p_overdue. Locks nothing.
+--
+-- kind is 'streams' or 'unordered', and says which claim function to call. A lane that has both kinds gets two rows.
 CREATE FUNCTION queues_due_lanes_{{work}}(p_queue text, p_lanes text[], p_overdue interval)
 RETURNS TABLE (lane text, kind text) LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -131,9 +151,10 @@ END $$;
 
 -- Returns how many messages may be claimed from a lane, which is normally p_limit.
 --
--- Returns 0 if the lane is paused, its circuit is open or its perspective is not running. Returns 1 if an open circuit
--- is due for a trial message. No other drainer then gets a trial for p_lease.
--- Locks: the circuit (outbox), or the advisory lock queues_claim_lock (perspectives). It waits for neither.
+-- Returns 0 if the lane is paused, its destination's circuit breaker is open, or its perspective is not running.
+-- Returns 1 if an open circuit is due for a trial message. No other drainer then gets a trial for p_lease.
+-- Locks: the circuit (outbox), or the advisory lock queues_claim_lock (perspectives). If that lock is taken, the
+-- function returns 0 instead of waiting.
 CREATE FUNCTION queues_claim_limit_{{work}}(p_lane text, p_limit integer, p_lease interval) RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -171,14 +192,17 @@ BEGIN
     RETURN ARRAY(SELECT instance_id FROM wh_service_instances WHERE last_heartbeat_at < pg_postmaster_start_time());
 END $$;
 
--- Appends the attempts of messages whose lease has expired to the delivery log. Call it before
--- queues_count_expired_{{work}}, which changes the columns that it reads.
+-- Logs a 'worker_lost' attempt in the delivery log for messages whose lease has expired. Call this before
+-- queues_count_expired_{{work}}, which changes the columns that are read here.
 --
--- Most starts are recorded only in the crash journal, so without started_at, the entry says that the attempt may not have
--- started. But once a message has been through a crash, each of its starts sets started_at. If such a message has no
--- started_at, it was only claimed, and gets no entry.
+-- A drainer normally notes the start of a handler only in its crash journal, a file on its own host. The database then
+-- cannot tell whether the handler ran, so the log entry says that the attempt may not have started.
 --
--- p_log_mode: the DELIVERY_LOG setting. A 0.5.0 worker passes none and writes its own entries, so nothing is logged.
+-- A message that has already been through a crash is different, because each of its starts sets started_at. Without
+-- started_at, that message was only claimed, and gets no entry.
+--
+-- p_log_mode: the DELIVERY_LOG setting. With 'off', only recovered messages are logged. With NULL, the function does
+-- nothing, because it is STRICT. That suits a worker of version 0.5.0, which passes no mode and writes its own entries.
 -- Locks nothing.
 CREATE FUNCTION queues_log_expired_{{work}}(p_queue text, p_messages uuid[], p_log_mode text) RETURNS void
 LANGUAGE plpgsql STRICT{{planned}} AS $$
@@ -201,12 +225,14 @@ BEGIN
      HAVING count(*) > 0;
 END $$;
 
--- Counts the attempts of messages whose lease expired. Their drainer is gone, and its crash journal was not read.
+-- Counts the attempts of messages whose lease has expired. Their drainer is gone, and nobody has read its crash
+-- journal, so only started_at tells whether a message was running:
 --
--- If the start was recorded, the message was running and its attempt is already counted. It is marked with
--- the reason LEASE_EXPIRED. Any other message may or may not have been running. It becomes a suspect and gets one
--- provisional attempt, which only counts towards its limit if it later crashes while running alone. A message that is
--- already a suspect keeps its provisional attempt, and gets no second one.
+-- - With started_at, the message was running, and its attempt is already counted. It gets the failure reason
+--   LEASE_EXPIRED, which marks a crash.
+-- - Without started_at, the message may or may not have been running. It becomes a suspect, which runs alone next. It
+--   also gets one provisional attempt, which counts towards its cap only if the message then crashes again. A message
+--   that is already a suspect gets no second provisional attempt.
 CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w
        SET attempts = w.attempts + (w.started_at IS NULL AND NOT w.suspect)::integer,
@@ -216,12 +242,11 @@ CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LA
      WHERE w.{{id}} = ANY (p_messages)
 $$;
 
--- Records a refunded attempt for inbox messages whose previous claim was revoked or has expired. Messages that already
--- have an attempt are left unchanged.
+-- Records that inbox messages may have run, when their previous claim was revoked or has expired. Each message without
+-- attempts gets one attempt. The attempt is refunded (releases + 1), so it does not count towards the cap.
 --
--- The previous worker may have called the handler, and the message's instance_id is the only evidence of that. A new
--- claim overwrites instance_id, and a release clears it. Without the attempt, queues_cancel would then report that the
--- message never ran.
+-- queues_cancel must refuse a message that may have run. So far, the only evidence is the message's instance_id, which
+-- the new claim overwrites and a release then clears. The attempt keeps that evidence.
 -- The caller has locked the messages.
 CREATE FUNCTION queues_count_lost_claims_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w SET attempts = w.attempts + 1, releases = w.releases + 1
@@ -230,8 +255,8 @@ $$;
 
 -- Claims up to p_limit unordered messages of a lane for p_lease, and returns them, oldest first.
 --
--- p_generation: the drainer's build. Messages that are reserved for another build are skipped.
--- p_overdue: how long a message must have been due.
+-- p_generation: messages that are reserved for another build are skipped.
+-- p_overdue: only messages that have been due for at least this long are claimed.
 -- p_after_due, p_after_position: start after the message with this due time and position. This skips the index entries
 -- of deleted messages, which remain until the next vacuum.
 -- p_log_mode: see queues_log_expired_{{work}}.
@@ -250,6 +275,8 @@ DECLARE
     v_expired uuid[];
     v_claimed_before uuid[];
 BEGIN
+    -- Lock the due messages. v_expired has those whose lease has expired. v_claimed_before has the inbox messages whose
+    -- previous claim has expired or was revoked.
     SELECT array_agg(due.message_id), array_agg(due.message_id) FILTER (WHERE due.is_expired),
            array_agg(due.message_id) FILTER (WHERE v_is_cancellable AND due.was_claimed)
       INTO v_messages, v_expired, v_claimed_before
@@ -274,7 +301,8 @@ BEGIN
     IF v_claimed_before IS NOT NULL THEN
         PERFORM queues_count_lost_claims_{{work}}(v_claimed_before);
     END IF;
-    -- The subquery hides the array from the planner, which would otherwise estimate each element separately.
+    -- Return the messages before the UPDATE clears started_at, from which the view derives was_started.
+    -- "(SELECT v_messages)" hides the array from the planner, which would otherwise estimate each element separately.
     RETURN QUERY
     SELECT * FROM queues_claimed_{{work}} c
      WHERE c.message_id = ANY ((SELECT v_messages)::uuid[])
@@ -332,18 +360,18 @@ BEGIN
         v_examined := v_examined + cardinality(v_candidates);
 
         -- Read the first messages of each candidate stream. Read the query from the inside out:
-        --   head: a stream's first messages. The candidates share v_limit equally. is_ready means that this drainer may run
-        --     the message now.
-        --   m: adds can_run, which is true if this message and all before it are ready. For the inbox, the EXISTS also locks
-        --     each message, and is false if another transaction, such as cancel(), has that lock.
+        --   head: a stream's first messages. The candidates share v_limit equally. is_ready means that this drainer may
+        --     run the message now.
+        --   m: adds can_run, which is true if this message and all before it are ready. For the inbox, the EXISTS also
+        --     locks each message, and is false if another transaction, such as cancel(), has that lock.
         -- For example, if the third of five messages is delayed or locked, can_run is true for the first two only.
         --
         -- The outer query sorts these rows into five arrays:
         --   v_messages: the messages that can run.
         --   v_streams: the streams of those messages.
-        --   v_expired: the first message of each stream whose lease has expired. Only that message can have been running,
-        --     even if an operator has stopped it since. An inbox message is included only if the lease covered it
-        --     (was_claimed). An unclaimed message must not be updated, because cancel() may have locked its row.
+        --   v_expired: the first message of each stream whose lease has expired. Only that message can have been
+        --     running, even if an operator has stopped it since. An inbox message is included only if the lease covered
+        --     it (was_claimed). An unclaimed message must not be updated, because cancel() may have locked its row.
         --   v_claimed_before: the inbox messages of v_messages whose previous claim was revoked or has expired.
         --   v_postponed: the streams whose first message is ready, but is locked by another transaction.
         SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
@@ -374,6 +402,7 @@ BEGIN
             PERFORM queues_log_expired_{{work}}(p_queue, v_expired, p_log_mode);
             PERFORM queues_count_expired_{{work}}(v_expired);
         END IF;
+        -- Reschedule the candidates that have nothing to run.
         PERFORM queues_reschedule_streams_{{work}}(
             p_queue, ARRAY(SELECT unnest(v_candidates) EXCEPT SELECT unnest(v_streams)), p_generation);
         -- A stream whose first message is locked must not stay ahead of the streams that can run.
@@ -438,7 +467,7 @@ END $$;
 -- Extends the lease to p_lease from now, and returns the number of streams and messages renewed. Locked rows are
 -- skipped, because their result is being recorded.
 --
--- "= ANY (ARRAY(...))" runs each locking subquery once. With IN, a nested loop could repeat it for every row of the table.
+-- "= ANY (ARRAY(...))" runs each locking subquery once. With IN, a nested loop could repeat it for every row.
 CREATE FUNCTION queues_renew_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[], p_lease interval)
 RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE

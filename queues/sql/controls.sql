@@ -1,4 +1,10 @@
--- Operator actions on the messages of {{work}}.
+-- Operator actions on the messages of {{work}}: stopping a message, running it now, and locking messages.
+--
+-- A drainer leases a message that has a stream through the stream's row in wh_streams, and any other message on its own
+-- row. These functions therefore lock the stream first, and check both leases.
+--
+-- Some functions have a local variable named p_queue, because the placeholder in_queue refers to that name.
+-- docs/sql.md explains the terms, the placeholders and the lock order.
 
 -- Locks a message's stream so that it cannot be claimed or released, creating the wh_streams row if necessary.
 -- Returns that row, or no row if the message does not exist or has no stream.
@@ -10,9 +16,12 @@ CREATE FUNCTION queues_lock_stream_{{work}}(p_message uuid) RETURNS SETOF wh_str
     RETURNING s.*
 $$;
 
--- Locks those of the messages that no worker has claimed, with their streams, and returns their ids. A worker claims a
--- stream as a whole. Claimed rows are left out before locking, because their handler's transaction may have locked them.
--- Lock order: streams in key order, which are created if necessary, then messages in id order.
+-- Locks the unclaimed messages among p_messages, and their streams. Returns the IDs of those messages.
+--
+-- A message also counts as claimed if its stream is leased. Claimed rows are filtered out before any lock is requested,
+-- because the transaction of a running handler may have locked them. The upsert locks each stream, and creates its row
+-- if that is missing.
+-- Lock order: streams in key order, then messages in ID order.
 CREATE FUNCTION queues_lock_unclaimed_{{work}}(p_messages uuid[]) RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
@@ -39,10 +48,15 @@ END $$;
 
 -- Stops a message by setting its due time to p_until. Later messages in its stream wait for it.
 --
--- An active lease on the message or its stream is revoked: the handler's transaction is rolled back when it finishes,
--- and the attempt is not counted, unless it is the only attempt of a non-atomic handler.
--- An expired lease is left for the next claim, which counts the lost attempt.
--- Returns 'stopped', 'revoked' (stopped, and a lease was revoked), 'already' (stopped), or NULL if not found.
+-- An active lease on the message or its stream is revoked. A running handler continues, but its transaction is rolled
+-- back when it finishes, and the attempt is not counted. The exception is the only attempt of a non-atomic handler,
+-- whose effects cannot be rolled back. An expired lease is left for the next claim, which counts the lost attempt.
+--
+-- Returns:
+--   'stopped'  The message was stopped, and had no active lease.
+--   'revoked'  The message was stopped, and a lease was revoked.
+--   'already'  The message had been stopped before.
+--   NULL       The message does not exist.
 -- Lock order: the stream, then its messages.
 CREATE FUNCTION queues_stop_{{work}}(p_message uuid, p_until timestamptz) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
@@ -66,22 +80,27 @@ BEGIN
         RETURN 'stopped';
     END IF;
 
+    -- The lease is active, so revoke it.
     UPDATE wh_streams s SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id;
-    -- A started message is always near the head of its stream, so the scan can be bounded.
+    -- Find the stream's messages that have a recorded start. They are always near its head, so 1,000 rows are enough.
     v_started := ARRAY(
         SELECT f.message_id FROM (
             SELECT w.{{id}} AS message_id, w.started_at FROM {{work}} w
              WHERE w.stream_id = v_stream.stream_id AND w.processed_at IS NULL{{in_queue}}
              ORDER BY w.position LIMIT 1000) f
          WHERE f.started_at IS NOT NULL);
-    -- A start that follows no crash is that of a non-atomic handler with one attempt, which cannot be rolled back.
+    -- A recorded start has already counted an attempt (see outcomes.sql). Starts are recorded in two cases:
+    -- - The message runs alone after a crash, so it is a suspect or has the reason LEASE_EXPIRED. Refund the attempt by
+    --   adding 1 to releases.
+    -- - A non-atomic handler makes its only attempt. That attempt cannot be rolled back, so it stays counted, and
+    --   LEASE_EXPIRED marks it as interrupted.
     UPDATE {{work}} w
        SET releases = w.releases + ((w.suspect OR w.failure_reason = {{FailureReason.LEASE_EXPIRED}}) IS TRUE)::integer,
            failure_reason = CASE WHEN w.suspect THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END,
            started_at = NULL
      WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_started));
-    -- The handler may be running, so instance_id stays. It keeps queues_cancel from reporting that the message never ran.
+    -- Keep instance_id, because the handler may be running. Otherwise queues_cancel could report that it never ran.
     UPDATE {{work}} w SET scheduled_for = p_until, failing_since = NULL, lease_token = NULL, lease_expiry = NULL
      WHERE w.{{id}} = p_message;
     RETURN 'revoked';
@@ -110,6 +129,7 @@ BEGIN
              AND w.position < v_row.position) THEN
         RETURN 'in_flight';
     END IF;
+    -- The message is not running: neither is it leased itself, nor is it the first message of a leased stream.
     UPDATE wh_streams s SET due_at = v_now
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id AND s.due_at > v_now;
     UPDATE {{work}} w SET scheduled_for = v_now WHERE w.{{id}} = p_message AND w.scheduled_for > v_now;

@@ -1,12 +1,13 @@
--- Exact message counters for each source.
+-- Exact message counters for each source, which is the inbox, the outbox or the table of perspective events.
 --
 -- Writers append to queues_counter_deltas in their own transaction, so they never contend for a counter row. A
 -- periodic roll-up moves the deltas to queues_counter_totals, and readers sum both. In every snapshot, per source:
 --
 --   sent + returned = rows in the table + succeeded + dead_lettered + removed
 --
--- A trigger counts every deleted row as removed. Functions that complete or dead-letter a message add a second delta
--- that moves the count to the right column.
+-- "returned" counts the messages that a recovery has put back. The triggers in work_table.sql count inserted rows, and
+-- count every deleted row as removed. A function that completes or dead-letters a message then adds a second delta,
+-- such as (succeeded = 1, removed = -1), which moves the count to the right column.
 
 -- Counts truncated rows as removed, because TRUNCATE does not fire delete triggers. The count is exact only under
 -- READ COMMITTED: an older snapshot would miss rows that TRUNCATE still removes.
@@ -29,7 +30,7 @@ DECLARE
     v_processed integer;
 BEGIN
     WITH deleted AS (
-        -- An array, because a join becomes a quadratic nested loop while the statistics say that the table is empty.
+        -- ANY (ARRAY(...)) avoids a join, which takes quadratic time if the statistics say that the table is empty.
         DELETE FROM queues_counter_deltas d
          WHERE d.id = ANY (ARRAY(SELECT id FROM queues_counter_deltas ORDER BY id LIMIT p_limit FOR UPDATE SKIP LOCKED))
         RETURNING d.source, d.sent, d.returned, d.succeeded, d.dead_lettered, d.removed

@@ -1,10 +1,12 @@
--- The delivery log: append-only, partitioned by month of logged_at.
--- There is no default partition: it would prevent creating the partition for any month that it has rows of.
+-- The delivery log, which records the outcomes of attempts: its partitions, appending to it, and reading it.
+--
+-- The table is append-only, with one partition for each month of logged_at, named like delivery_log_2026_01. There is
+-- no default partition, because once it had rows of a month, PostgreSQL would refuse to create that month's partition.
 
 -- Creates the missing partitions from the month of p_now to p_months months ahead.
 --
--- Returns how many were created, how many are still missing because of an error or a concurrent caller, and the last
--- error. It does not raise them, because delivery must continue without the log.
+-- Returns the number of partitions created, the number still missing because of an error or a concurrent caller, and
+-- the last error. Errors are returned instead of raised, because delivery must continue without the log.
 -- Each table is created first and then attached, which does not block writers.
 -- Lock order: an advisory lock, then SHARE UPDATE EXCLUSIVE on delivery_log.
 CREATE FUNCTION queues_create_log_partitions(
@@ -42,12 +44,16 @@ BEGIN
     END LOOP;
 END $$;
 
--- Lists the partitions whose month ended more than p_days days ago. `pending` means that a concurrent detach was
--- interrupted. A detached table is listed only if it is marked for dropping; otherwise it may be an archive.
+-- Lists the partitions whose month ended more than p_days days ago.
+--
+-- attached: the table is still a partition of delivery_log. A detached table is listed only if
+--     queues_mark_log_partition has marked it, because an administrator may be keeping it as an archive.
+-- pending: a DETACH PARTITION CONCURRENTLY was interrupted.
 CREATE FUNCTION queues_expired_log_partitions(p_days integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STABLE AS $$
     SELECT c.relname, i.inhrelid IS NOT NULL, coalesce(i.inhdetachpending, false)
       FROM pg_class c
+      -- l is delivery_log itself, and c is a table in the same schema.
       JOIN pg_class l ON l.reltype = pg_typeof(NULL::delivery_log) AND l.relnamespace = c.relnamespace
       LEFT JOIN pg_inherits i ON i.inhrelid = c.oid AND i.inhparent = l.oid
      WHERE c.relkind = 'r'
@@ -88,7 +94,10 @@ EXCEPTION WHEN OTHERS THEN
     RETURN -1;
 END $$;
 
--- Returns when a message first failed in a cycle, since it last raised Delay. NULL if it has not, or the log omits that.
+-- Returns when a message began to fail: the time of its first logged failure since it last raised Delay or succeeded.
+-- Returns NULL if the log has no such failure, which may also mean that logging is off.
+--
+-- p_cycle: the number of the message's stay in its queue. It starts at 1, and each recovery adds 1.
 CREATE FUNCTION queues_get_failing_since(p_source text, p_message uuid, p_cycle integer) RETURNS timestamptz
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN

@@ -1,6 +1,9 @@
 -- The event store: appending events and queueing them for perspectives.
 
--- Returns the stream in which a perspective queues the events of the stream p_stream_id.
+-- Returns the stream_id under which a perspective queues an event of the stream p_stream_id.
+--
+-- A sequential perspective applies all events one at a time, so it queues them in one shared stream with a fixed ID.
+-- Any other perspective keeps the event's own stream.
 CREATE FUNCTION queues_queue_stream(p_is_sequential boolean, p_stream_id uuid) RETURNS uuid
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN p_is_sequential THEN {{all_streams}} ELSE p_stream_id END
@@ -8,15 +11,19 @@ $$;
 
 -- Queues each inserted event for the perspectives that subscribe to its type, in the order of their positions.
 --
--- Rejects an event unless the previous version is committed or belongs to the same transaction. Otherwise a
--- perspective could apply version 2 first and then never apply version 1. Sequential scans are disabled because the
--- session caches the plan, which may have been made while the event store was empty.
+-- An event's version is its number in its stream, and its position orders it among the events of all streams. The
+-- trigger rejects an event unless the previous version is committed or belongs to the same transaction. Otherwise a
+-- perspective could apply version 2 first, and then never apply version 1.
+--
+-- Sequential scans are off because the session caches the plan, which may have been made for an empty event store.
 CREATE FUNCTION queues_enqueue_perspective_events() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     v_early record;
     v_event_id uuid;
     v_was_reordered boolean := false;
 BEGIN
+    -- Find an event whose previous version is missing, or else one whose previous version has a later position.
+    -- OFFSET 0 keeps the subquery separate, so that previous_position is looked up only once for each event.
     SELECT e.stream_id, e.version, e.previous_position INTO v_early
       FROM (SELECT a.stream_id, a.version, a.position, (
                    SELECT p.position FROM wh_event_store p
@@ -31,7 +38,7 @@ BEGIN
                              v_early.version, v_early.stream_id, v_early.version - 1),
             HINT = 'Append the events of a stream in order, starting at version 1.';
     ELSIF FOUND THEN
-        -- The statement listed a stream's versions out of order. Positions must follow versions.
+        -- The INSERT listed a stream's versions out of order. Give the events new positions, in version order.
         v_was_reordered := true;
         FOR v_event_id IN SELECT a.event_id FROM appended a ORDER BY a.version, a.position LOOP
             UPDATE wh_event_store e SET position = DEFAULT WHERE e.event_id = v_event_id;
@@ -50,7 +57,7 @@ BEGIN
 END $$;
 CREATE TRIGGER queues_enqueue_perspective_events AFTER INSERT ON wh_event_store
     REFERENCING NEW TABLE AS appended FOR EACH STATEMENT
-    WHEN (current_setting('queues.loading', true) IS DISTINCT FROM 'on')  -- See fixtures.py.
+    WHEN (current_setting('queues.loading', true) IS DISTINCT FROM 'on')  -- Skipped during loaddata.
     EXECUTE FUNCTION queues_enqueue_perspective_events();
 
 -- Appends one event to a stream.

@@ -1,13 +1,19 @@
--- Returns the failure_detail of a message after an attempt: that of its latest failure, with the subjects of all attempts.
+-- Returns the failure_detail that a message stores after an attempt. Takes no locks.
 --
--- p_failed: the attempt has failed, so p_new replaces the rest of p_old. The 100 newest subjects are kept, as many as one
--- failure can have. Takes no locks.
+-- failure_detail is a JSON object that describes the latest failure. Its "subjects" array names the affected entities,
+-- such as an order. Subjects accumulate over all attempts, so that a search for any of them finds the message. The
+-- newest 100 are kept, which is also the limit for a single failure.
+--
+-- p_old: the stored detail.
+-- p_new: the detail of this attempt.
+-- p_failed: whether this attempt failed. The keys other than "subjects" come from p_new if it did, or else from p_old.
 CREATE FUNCTION queues_merge_details(p_old jsonb, p_new jsonb, p_failed boolean) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS $$
 DECLARE
     v_detail jsonb := CASE WHEN p_failed THEN p_new ELSE p_old END;
     v_subjects jsonb := coalesce(p_new -> 'subjects', '[]');
 BEGIN
+    -- Append the old subjects that this attempt has not named again.
     IF jsonb_typeof(p_old -> 'subjects') = 'array' AND NOT v_subjects @> (p_old -> 'subjects') THEN
         v_subjects := v_subjects || to_jsonb(ARRAY(
             SELECT subject FROM jsonb_array_elements(p_old -> 'subjects') AS subject

@@ -1,17 +1,27 @@
 -- Recording the start and the result of an attempt on {{work}}. Dead-lettering is in
 -- deadletters/lifecycle/sql/arrival/move.sql.
 --
+-- A drainer may write a message only while it has the lease. The lease of a message in a stream is on the stream's row
+-- in wh_streams. The lease of an unordered message, which has no stream, is on the message's own row.
+--
 -- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
--- Deletes successful messages and schedules others for another attempt.
+-- Records the results of attempts: deletes the messages that succeeded, and schedules the others for another attempt.
 --
--- p_succeeded: the messages to delete. A recovered message stops blocking its stream.
--- p_retries: an array of objects, whose keys are the columns of jsonb_to_recordset below. The counters are new totals,
---     not increments. due_in_ms is the delay from now, on the database clock. Unless `failed` is true, the message keeps
---     its stored error, and only the subjects of failure_detail are used.
--- p_token: the lease of unordered messages. If NULL, leases are not checked.
--- p_streams: the streams whose lease the caller has verified and locked in this transaction.
--- Returns the number of messages written. If any is missing, the lease was lost and the caller must roll back.
+-- p_succeeded: the messages to delete. If one was recovered from a dead letter, the letter stops blocking its stream.
+-- p_retries: a JSON array with an object for each message to schedule:
+--     message_id
+--     attempts, delays, releases, suspect: the new values of these columns. The counts are totals, not increments.
+--     due_in_ms: the delay until the next attempt, on the database clock.
+--     failed: whether the attempt failed. If not, for example after Delay, the message keeps its stored error, and only
+--         the subjects of failure_detail are used.
+--     error, failure_detail, failure_reason: the description of the failure.
+--     has_own_backoff: whether the handler sets its own backoff, instead of using the default.
+-- p_token: the lease of the unordered messages. If NULL, leases are not checked.
+-- p_streams: the streams that the caller has locked in this transaction, and whose lease it has verified.
+--
+-- Returns the number of messages written. A number below the expected one means that the lease was lost, and the caller
+-- must roll back.
 -- Locks: messages, then the streams that it unblocks. The caller has already locked those streams.
 CREATE FUNCTION queues_record_{{work}}(
     p_succeeded uuid[], p_retries jsonb, p_token uuid DEFAULT NULL, p_streams uuid[] DEFAULT NULL
@@ -51,14 +61,16 @@ BEGIN
            scheduled_for = clock_timestamp() + r.due_in_ms * interval '1 millisecond',
            error = CASE WHEN r.failed THEN r.error ELSE w.error END,
            failure_detail = queues_merge_details(w.failure_detail, r.failure_detail, r.failed),
+           -- The first failure or crash sets failing_since. Delay, which increases delays, clears it.
            failing_since = CASE WHEN r.delays > w.delays THEN NULL
                                 WHEN r.failed OR r.failure_reason = {{FailureReason.LEASE_EXPIRED}}
                                     THEN coalesce(w.failing_since, clock_timestamp())
                                 ELSE w.failing_since END,
+           -- The time of the last failure, which is kept only for a handler with its own backoff.
            backoff_since = CASE WHEN r.failed AND r.has_own_backoff THEN clock_timestamp()
                                 WHEN r.failed OR r.delays > w.delays THEN NULL
                                 ELSE w.backoff_since END,
-           -- The reason LEASE_EXPIRED marks a lost worker. It lasts until the next result.
+           -- LEASE_EXPIRED marks a crash in the last attempt, so it is set or replaced even if `failed` is false.
            failure_reason = CASE WHEN r.failed OR {{FailureReason.LEASE_EXPIRED}} IN (r.failure_reason, w.failure_reason)
                                  THEN r.failure_reason ELSE w.failure_reason END,
            lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
@@ -71,14 +83,15 @@ BEGIN
     RETURN v_deleted + v_updated;
 END $$;
 
--- Counts an attempt before its handler is called. Used for messages that run alone after a crash, and for
--- non-atomic handlers with one attempt.
+-- Counts an attempt before its handler is called, so that the attempt counts even if the worker's host is lost. Only
+-- two cases need this: a message that runs alone after a crash, and a non-atomic handler that has one attempt.
 --
--- p_runs_once: the handler is non-atomic and has one attempt. If the message is a suspect, its provisional attempt is
---     refunded and it stops being a suspect, because a suspect's start could be refunded later.
+-- p_runs_once: true in the second case. If the message is a suspect (it may have caused a crash), its provisional
+--     attempt is refunded now, and it stops being a suspect. Otherwise the start that is recorded here could be
+--     refunded later, and the handler could run twice.
 -- Returns false if the lease was lost.
--- Locks: the stream (shared), then the message. An operator who revokes the stream's lease waits for the first lock, and
--- so sees the attempt and can refund it.
+-- Locks: the stream (shared), then the message. An operator who revokes the stream's lease waits for the stream's lock,
+-- and therefore sees the attempt and can refund it.
 CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid, p_runs_once boolean DEFAULT false)
 RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
 DECLARE

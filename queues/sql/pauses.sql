@@ -1,8 +1,12 @@
--- Which messages a pause covers.
+-- Pauses, with which an operator stops drainers from claiming some of the messages.
 
--- Returns the active pauses that cover a lane of a source. Locks nothing.
+-- Returns the active pauses that apply to a lane. Locks nothing.
 --
--- A pause of the whole outbox leaves out notifications, because a forgotten pause would otherwise hide every failure.
+-- p_source: the table, such as 'wh_inbox'.
+-- p_lane: a message type (inbox), a destination (outbox) or a perspective.
+--
+-- A pause applies if it names the lane, or if it covers the whole table (kind = 'source'). However, a pause of the
+-- whole outbox does not apply to alert notifications, because a forgotten pause would otherwise hide every failure.
 CREATE FUNCTION queues_list_pauses(p_source text, p_lane text, p_now timestamptz) RETURNS TABLE (pause_id bigint)
 LANGUAGE sql STABLE AS $$
     SELECT p.id FROM queues_pauses p

@@ -1,12 +1,19 @@
--- Applying an event, and queueing the events of a catch-up. p_key is a perspective's key.
+-- The locks for applying an event to a perspective (a read model), and the queueing of events in a catch-up.
+--
+-- A catch-up queues the stored events that a perspective lacks, for example because the perspective is new or is being
+-- rebuilt. These events must run before those that were appended since. queues/perspectives/catch_up.py has the steps.
+--
+-- p_key is the perspective's key in queues_perspectives. Other tables store the key as perspective_name.
 
 -- Returns the key of the advisory lock that keeps drainers away from a stream, or from all streams, during a rebuild.
 CREATE FUNCTION queues_rebuild_lock(p_key text, p_stream_id uuid) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT hashtextextended('queues.perspective:' || p_key || ':' || p_stream_id::text, 0)
 $$;
 
--- Returns the key of the advisory lock that claims share, so that a perspective keeps running until they have committed.
--- Unlike a shared row lock, it is refused while an exclusive request waits, so busy drainers cannot starve that request.
+-- Returns the key of the advisory lock that keeps a perspective from being stopped in the middle of a claim.
+--
+-- Claims take the lock in shared mode, and stopping the perspective takes it exclusively. With a row lock, a steady
+-- flow of claims could starve the exclusive request. An advisory lock refuses new claims while that request waits.
 CREATE FUNCTION queues_claim_lock(p_key text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT hashtextextended('queues.claim:' || p_key, 0)
 $$;
@@ -25,8 +32,10 @@ BEGIN
         (SELECT c.version FROM wh_perspective_cursors c WHERE c.stream_id = p_stream_id AND c.perspective_name = p_key), 0);
 END $$;
 
--- Returns the queue position that a catch-up gives to the event at p_event_position. It is negative, and so precedes
--- the positions of the events that are queued when they are appended.
+-- Returns the queue position that a catch-up gives to the event at p_event_position in the event store.
+--
+-- Subtracting 10^15 keeps the events in order, and makes their positions negative. They then precede the events that
+-- are queued as they are appended, whose positions are positive.
 CREATE FUNCTION queues_catch_up_position(p_event_position bigint) RETURNS bigint
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT p_event_position - 1000000000000000
@@ -35,7 +44,7 @@ $$;
 -- Returns the first p_limit events of a type in the range of positions (p_after, p_end], with these facts:
 --     is_dead: the perspective has dead-lettered the event, and has not applied it since.
 --     is_queued: the event is in the perspective's queue.
---     is_passed: the perspective's cursor is at or beyond the event.
+--     is_passed: the perspective's cursor, its last applied version of the stream, is at or beyond the event.
 -- Locks nothing.
 CREATE FUNCTION queues_list_events(p_key text, p_type text, p_after bigint, p_end bigint, p_limit integer)
 RETURNS TABLE (
@@ -54,8 +63,10 @@ RETURNS TABLE (
      LIMIT p_limit
 $$;
 
--- Examines up to p_limit events of a type after the position p_after, and queues those that a perspective lacks.
--- Returns the position to continue after, or NULL at the end. The caller has locked the perspective.
+-- Queues one batch of a catch-up. Examines up to p_limit events of a type after the position p_after, and queues those
+-- that the perspective has not applied, queued or dead-lettered.
+--
+-- Returns the p_after for the next batch, or NULL after the last batch. The caller has locked the perspective.
 CREATE FUNCTION queues_enqueue_earlier_events(p_key text, p_type text, p_after bigint, p_limit integer) RETURNS bigint
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -77,7 +88,9 @@ BEGIN
     RETURN v_position;
 END $$;
 
--- Moves up to p_limit events that were already queued to the stream and position that a catch-up would give them.
+-- Moves up to p_limit events that were queued before a catch-up, so that they run in order with the catch-up's events.
+-- Each gets the stream and the negative position that the catch-up would have given it.
+--
 -- Returns true if more may remain. Locks: those events. The caller has locked the perspective.
 CREATE FUNCTION queues_reorder_events(p_key text, p_limit integer) RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -85,6 +98,8 @@ DECLARE
     v_ids uuid[];
 BEGIN
     SELECT * INTO v_perspective FROM queues_perspectives p WHERE p.key = p_key;
+    -- An event must move if its position is not negative yet, or if it is in the wrong stream. The two conditions on
+    -- the stream agree, but the first one needs no lookup in the event store.
     v_ids := ARRAY(
         SELECT w.event_work_id FROM wh_perspective_events w
          CROSS JOIN LATERAL (SELECT * FROM wh_event_store e WHERE e.event_id = w.event_id LIMIT 1) e
@@ -101,6 +116,7 @@ BEGIN
          WHERE w.event_work_id = ANY (v_ids)
         RETURNING w.stream_id, w.dead_letter_id
     )
+    -- Tell drainers to check the streams that the events have moved to.
     INSERT INTO wh_arrivals (queue, stream_id, dead_letter_id)
     SELECT DISTINCT 'wh_perspective_events:' || p_key, m.stream_id, m.dead_letter_id FROM moved m;
     RETURN cardinality(v_ids) = p_limit;

@@ -1,7 +1,13 @@
--- Finding out whether {{work}} needs a drain.
+-- The periodic poll, which finds out whether {{work}} has due messages, so that a worker must be woken.
 
--- Returns the lanes of a queue from which a drainer could claim now, and whether they have been due for p_grace. The
--- lane is NULL for streams that have no lane yet. This must not exclude more than queues_claim_limit_{{work}} does.
+-- Returns the lanes of a queue from which a drainer could claim now. A lane is the messages of one type (inbox),
+-- destination (outbox) or perspective.
+--
+-- is_overdue: the lane has work that has been due for at least p_grace.
+-- A row whose lane is NULL means that streams have new messages, and that no drainer has looked up their lane yet.
+--
+-- Paused lanes and destinations with an open circuit breaker are left out. Leave out only lanes that
+-- queues_claim_limit_{{work}} refuses too, or the poll would never wake a worker for messages that can run.
 -- Locks nothing.
 CREATE FUNCTION queues_waiting_lanes_{{work}}(p_queue text, p_grace interval)
 RETURNS TABLE (lane text, is_overdue boolean) LANGUAGE plpgsql{{planned}} AS $$
@@ -18,6 +24,7 @@ BEGIN
     SELECT DISTINCT due.lane, EXISTS (SELECT FROM queues_due_lanes_{{work}}(p_queue, ARRAY[due.lane], p_grace))
       FROM queues_due_lanes_{{work}}(p_queue, v_lanes, interval '0') due
     UNION ALL
+    -- wh_arrivals announces new messages of streams. "version > 0" is always true, and enables a partial index.
     SELECT NULL, false
      WHERE EXISTS (SELECT FROM wh_arrivals a WHERE a.queue = p_queue)
         OR EXISTS (

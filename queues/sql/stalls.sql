@@ -1,17 +1,24 @@
--- Finding the lanes of {{work}} whose messages fail or wait. deadletters/alerts/incidents decides which to report.
-
--- Returns the messages of a queue that could run next: unordered ones, and the first of each stream that no letter
--- blocks. Of each lane, it reads the p_limit that have been due longest, and the last p_limit that are due by p_until.
--- A retry goes to the back of its lane, so in a backlog only the latter show a failure.
+-- Finding the lanes of {{work}} whose messages fail or wait for a worker. A lane is the messages of one type
+-- (inbox), destination (outbox) or perspective. deadletters/alerts/incidents decides which lanes to report.
 --
--- A handler's own backoff can end after p_until, among any number of scheduled messages. Such messages are found among
--- the p_limit of their lane that began to fail first, and the p_limit that began last. Locks nothing.
+-- A queue can have millions of messages, so the first function takes a sample, and the second summarizes that sample.
+-- docs/sql.md explains the terms, the placeholders and the planner workarounds, such as "version > 0".
+
+-- Returns a sample of the messages that could run next: messages without a stream, and the first runnable message of
+-- each stream. Locks nothing.
+--
+-- The sample comes from both ends of each lane: the p_limit messages that have been due longest, and the last p_limit
+-- that are due by p_until. The far end matters because a retry goes to the back of its lane. In a backlog, only that
+-- end shows failures.
+--
+-- p_until: the latest time at which a retry with the default backoff can be due.
 CREATE FUNCTION queues_list_next_{{work}}(p_queue text, p_lanes text[], p_now timestamptz, p_until timestamptz, p_limit integer)
 RETURNS TABLE (message_id uuid, is_running boolean) LANGUAGE plpgsql STABLE{{planned}} AS $$
 BEGIN
+    -- Part 1: messages without a stream.
     RETURN QUERY
     SELECT ends.id, (ends.lease_expiry > p_now) IS TRUE FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
-           -- The placeholder has_unordered is a constant. It saves the scan of a table in which every message has a stream.
+           -- The first condition is a constant, which skips the scan of a table in which every message has a stream.
            WITH unordered AS NOT MATERIALIZED (
                SELECT w.{{id}} AS id, w.lease_expiry, {{lane}} AS lane, w.scheduled_for, w.position FROM {{work}} w
                 WHERE {{has_unordered}} AND w.stream_id IS NULL AND w.processed_at IS NULL
@@ -20,6 +27,7 @@ BEGIN
            UNION
            (SELECT * FROM unordered ORDER BY lane DESC, scheduled_for DESC, position DESC LIMIT p_limit)) ends;
 
+    -- Part 2: the first runnable message of each stream. The streams are sampled in the same way.
     RETURN QUERY
     WITH streams AS (
         SELECT ends.stream_id FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
@@ -29,7 +37,7 @@ BEGIN
                (SELECT * FROM in_lane ORDER BY due_at LIMIT p_limit)
                UNION ALL
                (SELECT * FROM in_lane ORDER BY due_at DESC LIMIT p_limit)) ends
-        -- A stream has no lane until a drainer has seen it.
+        -- Add the streams that no drainer has seen yet. They have no lane, or only a row in wh_arrivals.
         UNION (SELECT s.stream_id FROM wh_streams s
                 WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= p_now AND s.version > 0
                 ORDER BY s.lane, s.due_at LIMIT p_limit)
@@ -45,7 +53,10 @@ BEGIN
             ORDER BY w.position LIMIT 1) head
      WHERE head.scheduled_for <= p_until;
 
-    IF '{{work}}' = 'wh_inbox' THEN  -- Only its handlers can set a backoff.
+    -- Part 3: retries that are due after p_until, because their handler sets its own backoff. Only inbox handlers can.
+    -- By due time, these retries are mixed with any number of scheduled messages. So this sample is taken by
+    -- failing_since: the p_limit of each lane that began to fail first, and the p_limit that began last.
+    IF '{{work}}' = 'wh_inbox' THEN
         RETURN QUERY
         SELECT ends.id, false FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
                -- "cycle > 0" is always true. It selects the partial index of the retrying messages.
@@ -59,16 +70,28 @@ BEGIN
     END IF;
 END $$;
 
--- Sums up the messages of queues_list_next_{{work}} by lane and state, and by error if they are failing. Scheduled
--- messages are left out. So are recovered ones that are not running, because their letters tell what becomes of them.
+-- Summarizes the sample of queues_list_next_{{work}}. Returns one row for each lane and state. Failing messages are
+-- further grouped by their failure reason and error class. Locks nothing.
 --
--- p_skipped: lanes to leave out.
--- state: 'unreachable' if the destination's circuit has seen it fail, 'failing', 'running' or 'waiting'.
--- message_id: the oldest of the messages. since: when it began to fail, if the log tells, or when the first became due.
--- due_at: when the first can run, or NULL if one is running. last_due_at: the same, but for the last if they are failing.
--- That time shows how recent the last attempt was, so a message in its handler's own backoff gives its last failure.
--- failed_ids: the first and the last p_id_limit of the messages that are unreachable, or began to fail by p_failed_by.
--- Locks nothing.
+-- Messages that are merely scheduled for later are left out. So are recovered messages that are not running, because
+-- their dead letters already track them.
+--
+-- Arguments:
+--   p_skipped         Lanes to leave out.
+--   p_until, p_limit  The bounds of the sample. p_limit also limits the number of lanes.
+--   p_failed_by       A failing message is listed in failed_ids only if it began to fail by this time.
+--   p_id_limit        failed_ids has this many of the first messages, and this many of the last.
+--
+-- Columns, for each group of messages:
+--   state        'unreachable' (the destination's circuit breaker has recorded failures), 'failing', 'running' or
+--                'waiting' (due, but not claimed).
+--   message_id   The oldest message.
+--   since        When the oldest message began to fail, according to the delivery log, or when the first message became
+--                due, whichever is earlier. It is never after p_now.
+--   due_at       When the first message can run, or NULL if one is running.
+--   last_due_at  For failing messages, an estimate of the latest attempt: the latest due time, or the time of the last
+--                failure if the handler sets its own backoff. In other states, the earliest due time.
+--   failed_ids   The IDs of unreachable or failing messages, by position. The two ends may overlap.
 CREATE FUNCTION queues_inspect_lanes_{{work}}(
     p_queue text, p_skipped text[], p_now timestamptz, p_until timestamptz, p_limit integer,
     p_failed_by timestamptz, p_id_limit integer
@@ -79,7 +102,7 @@ CREATE FUNCTION queues_inspect_lanes_{{work}}(
 DECLARE
     v_lanes text[] := ARRAY(SELECT queues_list_lanes_{{work}}(p_queue, '', p_limit) EXCEPT SELECT unnest(p_skipped));
 BEGIN
-    -- These conditions only save time. Without those on the queue, a new stream of any queue would run the query below.
+    -- Return early if this queue has no lanes to inspect and no new streams. This only saves time.
     IF v_lanes = '{}' AND NOT EXISTS (SELECT FROM wh_arrivals a WHERE a.queue = p_queue) AND NOT EXISTS (
         SELECT FROM wh_streams s WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= p_now AND s.version > 0
     ) THEN
@@ -93,7 +116,8 @@ BEGIN
                CASE WHEN w.dead_letter_id IS NOT NULL THEN CASE WHEN n.is_running THEN 'running' END
                     WHEN c.failures > 0 AND (w.releases > 0 OR c.state <> 'closed' AND w.scheduled_for <= p_now)
                         THEN 'unreachable'
-                    -- A slow retry after a single failure is running.
+                    -- The subtraction gives the attempts that count. A running message needs two of them to be
+                    -- 'failing', so that a slow retry after a single failure is 'running'.
                     WHEN w.failing_since IS NOT NULL AND w.attempts - w.delays - w.releases > n.is_running::integer THEN 'failing'
                     WHEN n.is_running THEN 'running'
                     WHEN w.scheduled_for <= p_now THEN 'waiting' END AS state

@@ -1,13 +1,25 @@
--- Counts the rows of {{work}} by state; queues.maintenance.stats.StateCounts defines the states. `oldest` is the earliest due
--- time that has passed for a waiting or retrying message, or NULL. Scans the whole table and takes no row locks.
+-- Counts the messages of {{work}} by state. Scans the whole table, and takes no row locks.
+--
+-- Each message has the first of these states that applies:
+--   processed  A drainer from another library has marked it as processed, instead of deleting it.
+--   in_flight  A drainer has leased it. Of a leased stream, only the next message counts.
+--   stopped    An operator has stopped it, which sets its due time to queues_never().
+--   retrying   An attempt has failed.
+--   blocked    A dead letter (held_by) blocks its stream, and the message is not the recovery of that letter.
+--   delayed    It is due in the future.
+--   waiting    It is due.
+--
+-- oldest is the earliest due time of the waiting or retrying messages that are already due, or NULL if there are none.
 CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
     waiting bigint, retrying bigint, delayed bigint, blocked bigint, stopped bigint, in_flight bigint, processed bigint,
     oldest timestamptz
 ) LANGUAGE sql STABLE AS $$
+    -- The leased streams. The alias p_queue is the name that the placeholder in_queue refers to.
     WITH leased AS (
         SELECT s.queue AS p_queue, s.stream_id, s.held_by FROM wh_streams s
          WHERE s.lease_expiry > p_now AND split_part(s.queue, ':', 1) = '{{work}}'
     ), heads AS (
+        -- The next message of each leased stream. In a blocked stream, that is the recovery of the blocking letter.
         SELECT h.id FROM leased l CROSS JOIN LATERAL (
                SELECT w.{{id}} AS id FROM {{work}} w
                 WHERE w.stream_id = l.stream_id AND w.processed_at IS NULL{{in_queue}}

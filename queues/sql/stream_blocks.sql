@@ -1,9 +1,19 @@
--- Returns the highest position in a stream of {{work}} that may be claimed.
+-- How far a stream may run while dead letters block it.
 --
--- A blocked stream runs up to its first blocking letter that has not been requeued. If all have been requeued, it
--- runs through the last of them, and later messages wait for that one to succeed. At most 100 blocks are examined.
+-- A stream's messages run in the order of their positions. When one becomes a dead letter, a row in
+-- queues_stream_blocks can make the later messages wait. A recovery requeues the letter's message, and the block is
+-- removed once that message succeeds.
+
+-- Returns the highest position in a stream of {{work}} that may be claimed. Takes no locks.
 --
--- p_held_by: the stream's held_by; NULL if it is not blocked. Takes no locks.
+-- - If the stream is not blocked, there is no limit, and the result is the largest bigint.
+-- - Otherwise the stream runs until just before its first blocking letter that has not been requeued.
+-- - If all blocking letters have been requeued, the stream runs up to and including the last of them.
+--
+-- For example, with letters at positions 5 and 9, the result is 4. It is 8 once the first letter is requeued, and 9
+-- once both are. Only the first 100 blocks are examined.
+--
+-- p_held_by: the stream's held_by, which is its earliest blocking letter, or NULL if the stream is not blocked.
 CREATE FUNCTION queues_last_runnable_{{work}}(p_queue text, p_stream_id uuid, p_held_by uuid) RETURNS bigint
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -14,7 +24,7 @@ BEGIN
         SELECT coalesce(
                min(b.position - 1) FILTER (WHERE requeued.position IS NULL),
                max(requeued.position),
-               -- An external writer may have set held_by without adding a block.
+               -- Another SQL client may have set held_by without adding a row to queues_stream_blocks.
                (SELECT w.position FROM {{work}} w WHERE w.dead_letter_id = p_held_by AND w.processed_at IS NULL LIMIT 1))
           FROM (SELECT * FROM queues_stream_blocks
                  WHERE queue = p_queue AND stream_id = p_stream_id ORDER BY position LIMIT 100) b

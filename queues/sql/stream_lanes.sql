@@ -1,5 +1,9 @@
--- wh_streams.lane caches the lane of a stream's next message. An arrival or an unblocking can change that message, so
--- the cache is cleared, and the next poll fills it again. A leased stream gets its new lane when it is released.
+-- Invalidates wh_streams.lane, which caches the lane (message type, destination or perspective) of a stream's next
+-- message. Drainers use that column to find the streams of one lane.
+--
+-- The next message can change when a message arrives (version changes), or when a dead letter blocks or unblocks the
+-- stream (held_by changes). This trigger then clears the lane, and queues_admit_streams in claim.sql looks it up again.
+-- A leased stream is skipped, because it gets its new lane when the lease ends.
 CREATE FUNCTION queues_clear_stream_lane() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.lane := NULL;

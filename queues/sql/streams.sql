@@ -1,17 +1,25 @@
--- Admit, block and unblock streams.
+-- Creating, blocking and unblocking streams. A stream is a sequence of messages that run in order, and has a row in
+-- wh_streams. Drainers claim the stream once its due_at has passed.
 --
--- Each dead letter that blocks a stream has a row in queues_stream_blocks, and wh_streams.held_by names the earliest.
--- A stream's blocks change only while its wh_streams row is locked.
+-- Senders do not write wh_streams. A trigger adds an arrival, a row of wh_arrivals, which a drainer later admits by
+-- creating or waking the stream.
+--
+-- A dead letter can block its stream, so that the later messages wait. Each blocking letter has a row in
+-- queues_stream_blocks, and wh_streams.held_by names the earliest of them. A stream's blocks change only while its
+-- wh_streams row is locked.
 --
 -- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
--- The due time of stopped messages and blocked streams. Many clients cannot represent 'infinity'.
+-- Returns the due time that means "never", for stopped messages and blocked streams. It is a date in the year 9000,
+-- because many clients cannot represent 'infinity'.
 CREATE FUNCTION queues_never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT timestamptz '9000-01-01 00:00:00+00'
 $$;
 
--- Creates or wakes the streams of the oldest p_limit arrivals. A new message does not wake a stream that waits for
--- a dead letter; a recovered message does.
+-- Consumes the oldest p_limit arrivals of a queue, and creates their streams or makes them due.
+--
+-- A blocked stream with nothing to run is made due only by a recovered message, whose arrival has a dead_letter_id.
+-- A new message would have to wait behind the letter anyway.
 --
 -- Returns the number of arrivals consumed.
 -- Locks: arrivals (skipping locked ones), then streams in id order.
@@ -45,6 +53,7 @@ END $$;
 -- p_token: the caller's lease. Any other lease on these streams is revoked, because it may cover later messages.
 -- Locks: streams in key order.
 CREATE FUNCTION queues_block_streams(p_streams jsonb, p_token uuid) RETURNS void LANGUAGE sql AS $$
+    -- Create or lock the streams, and revoke the leases of others.
     INSERT INTO wh_streams AS s (queue, stream_id, due_at)
     SELECT n.queue, n.stream_id, clock_timestamp()
       FROM jsonb_to_recordset(p_streams) AS n(queue text, stream_id uuid)
@@ -56,6 +65,7 @@ CREATE FUNCTION queues_block_streams(p_streams jsonb, p_token uuid) RETURNS void
     SELECT * FROM jsonb_to_recordset(p_streams) AS n(held_by uuid, queue text, stream_id uuid, "position" bigint)
     ON CONFLICT (dead_letter_id) DO UPDATE SET position = excluded.position;
 
+    -- Point held_by at the earliest block of each stream.
     UPDATE wh_streams s
        SET held_by = (SELECT b.dead_letter_id FROM queues_stream_blocks b
                        WHERE b.queue = s.queue AND b.stream_id = s.stream_id ORDER BY b.position LIMIT 1)

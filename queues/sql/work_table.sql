@@ -1,4 +1,9 @@
--- Triggers for the queue table {{work}}, which let any client write it with plain SQL.
+-- Triggers for the queue table {{work}}. They keep the streams and counters up to date, so that any client can
+-- insert, reschedule or delete messages with plain SQL.
+--
+-- A stream is a sequence of messages that run in order. These triggers do not change its row in wh_streams. They record
+-- an arrival instead: a row of wh_arrivals, which tells drainers to check the stream. They count messages by appending
+-- to queues_counter_deltas (see counters.sql).
 --
 -- docs/sql.md explains the terms, the placeholders, the lock order and the planner workarounds.
 
@@ -11,15 +16,16 @@ END $$;
 CREATE TRIGGER queues_default_due_time_{{work}} BEFORE INSERT OR UPDATE OF scheduled_for ON {{work}}
     FOR EACH ROW WHEN (NEW.scheduled_for IS NULL) EXECUTE FUNCTION queues_default_due_time_{{work}}();
 
--- On insert: records an arrival for each stream, which tells drainers that it has new messages, and updates the
--- counters. One trigger does both, because each additional trigger slows down single-row inserts.
+-- On insert: records an arrival for each stream, and counts the messages. A message with a dead_letter_id comes from a
+-- recovery, and counts as returned instead of sent. One trigger does both jobs, because each additional trigger slows
+-- down single-row inserts.
 CREATE FUNCTION queues_after_insert_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO wh_arrivals (queue, stream_id, dead_letter_id)
     SELECT DISTINCT {{queue}}, w.stream_id, w.dead_letter_id FROM inserted w WHERE w.stream_id IS NOT NULL;
     INSERT INTO queues_counter_deltas (source, sent, returned)
     SELECT '{{work}}', count(*) - count(w.dead_letter_id), count(w.dead_letter_id) FROM inserted w
-    HAVING count(*) > 0 AND current_setting('queues.loading', true) IS DISTINCT FROM 'on';  -- See fixtures.py.
+    HAVING count(*) > 0 AND current_setting('queues.loading', true) IS DISTINCT FROM 'on';  -- Not during loaddata.
     RETURN NULL;
 END $$;
 CREATE TRIGGER queues_after_insert_{{work}} AFTER INSERT ON {{work}}
@@ -36,7 +42,8 @@ BEGIN
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM deleted w
      WHERE w.stream_id IS NOT NULL AND (w.scheduled_for > clock_timestamp() OR (
-           -- Without a lease, no drainer will reschedule the stream, whose next message may be in another lane.
+           -- If the stream is not leased, no drainer is about to reschedule it. It needs rescheduling, because its next
+           -- message may have another type or destination than the deleted one.
            SELECT s.lease_token IS NULL FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id));
     RETURN NULL;
 END $$;
@@ -51,5 +58,7 @@ BEGIN
 END $$;
 CREATE TRIGGER queues_after_reschedule_{{work}} AFTER UPDATE OF scheduled_for ON {{work}} FOR EACH ROW
     WHEN (NEW.scheduled_for < OLD.scheduled_for AND NEW.stream_id IS NOT NULL) EXECUTE FUNCTION queues_after_reschedule_{{work}}();
+
+-- On truncate: counts the rows as removed.
 CREATE TRIGGER queues_before_truncate_{{work}} BEFORE TRUNCATE ON {{work}}
     FOR EACH STATEMENT EXECUTE FUNCTION queues_count_truncated_work();

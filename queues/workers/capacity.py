@@ -14,7 +14,8 @@ log = get_logger(__name__)
 SETTING = 'QUEUES["MAX_CONNECTIONS"]'
 POOL_SETTING = 'the max_size of the pool in DATABASES["default"]'
 
-# The limits of roles and databases do not apply to superusers. The value -1 means that there is no limit.
+# Finds the lowest connection limit among the server, the role and the database, and whose limit it is. The limits of
+# roles and databases do not apply to superusers, and -1 means that they have no limit.
 _LOWEST_LIMIT_SQL = """
 SELECT 'the server' AS owner,
        current_setting('max_connections')::integer
@@ -33,11 +34,11 @@ SELECT l.owner, l.connections
 
 
 def log_warnings(sources: Collection[str], *, child_processes: int = 0) -> None:
-    """Log the warnings for a worker that is starting. Makes one query.
+    """Log a warning for each problem with the database connections of a starting worker. Makes one query.
 
     Args:
-        sources: The source tables that the worker drains.
-        child_processes: The maximum size of its prefork pool, or 0 if it is a single process.
+        sources: The queue tables whose messages the worker runs, such as "wh_inbox".
+        child_processes: The maximum size of the worker's prefork pool, or 0 if the worker is a single process.
     """
     _check_database_limit(sources, child_processes)
     _check_concurrency(sources)
@@ -83,7 +84,10 @@ def _check_database_limit(sources: Collection[str], child_processes: int) -> Non
 
 
 def _check_concurrency(sources: Collection[str]) -> None:
-    """Warn about each atomic handler whose `concurrency` needs more connections than a process gives it."""
+    """Warn about each atomic handler whose `concurrency` exceeds the database connections that it can get.
+
+    An atomic handler runs in a transaction, so each of its running messages needs a connection.
+    """
     reachable = connections.count_usable_by_one_type(connections.count_handler_connections(), is_running=False)
     setting = POOL_SETTING if connections.get_project_pool_size() else SETTING
     for handler in _list_handlers(sources):

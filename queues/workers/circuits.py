@@ -1,7 +1,10 @@
 """Circuit breakers that suspend publishing to a destination after consecutive failures.
 
-Publishing threads record their results in memory, and the drainer saves them with `write`. Saving a failure in the
-publishing transaction would not work, because that transaction is rolled back. All functions are thread-safe.
+The circuits are rows in the database, which all workers share (see `sql/circuits.sql`). This module collects one
+process's results for them. Publishing threads record their results in memory, and the drainer saves them with `write`.
+Saving a failure in the publishing transaction would not work, because that transaction is rolled back.
+
+All functions are thread-safe.
 """
 
 import threading
@@ -28,9 +31,10 @@ _suspended_until: dict[str, float] = {}
 
 
 def check(destination: str) -> None:
-    """Raise `NotReady` if this process has just reached CIRCUIT_FAILURES for the destination.
+    """Raise `NotReady` if this process has suspended a destination, after CIRCUIT_FAILURES consecutive failures.
 
-    An open circuit only prevents new claims. This check saves already claimed messages from timing out one by one.
+    An open circuit in the database only prevents new claims. Without this check, each message that is already claimed
+    would still be published, and would wait for its own timeout.
     """
     with _lock:
         if time.monotonic() < _suspended_until.get(destination, 0):
@@ -50,7 +54,8 @@ def record_failure(destination: str, exc: NotReady | PublishUnconfirmed) -> None
         )
         _consecutive_failures[destination] = _consecutive_failures.get(destination, 0) + 1
         if _consecutive_failures[destination] >= conf().circuit_failures:
-            # The suspension must end before the circuit becomes half-open and lets a trial message through.
+            # Suspend for half the delay, so that `check` does not refuse the trial message that the circuit lets
+            # through after the full delay.
             _suspended_until[destination] = time.monotonic() + get_min_retry_delay().total_seconds() / 2
 
 

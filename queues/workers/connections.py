@@ -1,15 +1,15 @@
 """Divide MAX_CONNECTIONS among the threads of a worker process.
 
-Handlers and periodic work can keep a connection for minutes. Neither may delay the other, or the renewal of a
-message's lease, so each purpose has connections of its own:
+Handlers and periodic jobs can keep a database connection for minutes. They must not delay each other, or the renewal of
+a message's lease, so each purpose has connections of its own:
 
 - The drain loop has one, on which it claims messages and renews their leases.
-- Short queries share one. These are polls, heartbeats and the lease renewals of periodic work.
-- Periodic work has two, or one if the limit is low.
+- Short queries share one. These are polls, heartbeats and the lease renewals of periodic jobs.
+- Periodic jobs have two, or one if MAX_CONNECTIONS is low.
 - Handlers share the rest, in Django's connection pool.
 
-The connections for short queries and periodic work are closed after each use, and never come from a pool. Celery's main
-process needs them too, and the processes that it forks must not inherit a pool.
+The connections for short queries and periodic jobs are closed after each use, and never come from a pool. That is
+because Celery's main process needs them too, and the processes that it forks must not inherit a pool.
 """
 
 import os
@@ -33,20 +33,21 @@ log = get_logger(__name__)
 IDLE_SECONDS = 25
 """The time within which the drain loop and the handlers' pool close the connections that they no longer use."""
 FALLBACK_SECONDS = 3
-"""How long short queries wait for their connection, before they try one of periodic work."""
+"""How long a short query waits for its own connection, before it tries to borrow one from the periodic jobs."""
 MAIN_PROCESS_FALLBACK_SECONDS = 15
-"""The same for Celery's main process. It should need only one connection, even while it imports failures."""
+"""FALLBACK_SECONDS for Celery's main process. It is longer so that this process normally needs only one connection."""
 MAX_WAIT_SECONDS = 30
+"""How long a short query waits for any connection, before it raises `NoFreeConnection`."""
 HANDOVER_SECONDS = 0.25
-"""How long periodic work waits for a connection. That is enough for work that has just ended to close its own."""
+"""How long a periodic job waits for a connection. That is enough for a job that has just ended to close its own."""
 MAX_RUN_SECONDS = 600
-"""After this time, periodic work counts as hanging. It loses its connection, and its lease is no longer renewed."""
+"""After this time, a periodic job counts as hanging. It loses its connection, and its lease is no longer renewed."""
 CLOSE_SECONDS = 1
 """The longest wait for the server to end a session."""
 LOW_LIMIT = 7
-"""Up to this value of MAX_CONNECTIONS, periodic work has one connection instead of two."""
+"""Up to this value of MAX_CONNECTIONS, periodic jobs have one connection instead of two."""
 PSYCOPG_POOL_SIZE = 4
-"""The size of a pool whose options give none."""
+"""The default size of a psycopg connection pool."""
 
 
 class NoFreeConnection(OperationalError):
@@ -54,7 +55,7 @@ class NoFreeConnection(OperationalError):
 
 
 def count_periodic_connections() -> int:
-    """Return how many pieces of periodic work a process can run at once."""
+    """Return the number of connections for periodic jobs, which is how many jobs a process can run at once."""
     return 1 if conf().max_connections <= LOW_LIMIT else 2
 
 
@@ -75,14 +76,15 @@ def get_project_pool_size() -> int | None:
 
 
 def count_handler_connections() -> int:
-    """Return the size of the handlers' pool."""
+    """Return how many database connections the handlers of one process share."""
     return get_project_pool_size() or conf().max_connections - count_reserved_connections()
 
 
 def count_usable_by_one_type(free: int, *, is_running: bool) -> int:
     """Return how many of the pool's `free` connections one message type may take for its atomic handlers.
 
-    The last connection only goes to a type that has none, so that a slow type cannot hold up all others.
+    A slow type must not hold up all others, so the last free connection goes only to a type that has none yet.
+    `is_running` says whether this type already has one.
     """
     if free == 1 and not is_running:
         return 1
@@ -91,10 +93,10 @@ def count_usable_by_one_type(free: int, *, is_running: bool) -> int:
 
 @contextmanager
 def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> Iterator[None]:
-    """Run a block on the connection for short queries.
+    """Run a block on the database connection that this process reserves for short queries, such as heartbeats.
 
-    A query that waits for a lock must not stop the heartbeats. So if that connection stays occupied for
-    `fallback_seconds`, the block takes a free connection of periodic work instead.
+    One query that waits for a lock must not stop the heartbeats. So if that connection stays occupied for
+    `fallback_seconds`, the block borrows a free connection from the periodic jobs instead.
 
     Raises:
         NoFreeConnection: No connection became free within about MAX_WAIT_SECONDS.
@@ -112,13 +114,13 @@ def connect_for_short_queries(*, fallback_seconds: float = FALLBACK_SECONDS) -> 
 
 @contextmanager
 def connect_for_periodic_work() -> Iterator[None]:
-    """Run a block on a connection for periodic work.
+    """Run a block on one of the database connections that this process reserves for periodic jobs.
 
-    Python cannot stop a thread. If the block is still running after MAX_RUN_SECONDS, its connection is therefore cut,
-    so that other work can open one.
+    Python cannot stop a thread that hangs. So if the block is still running after MAX_RUN_SECONDS, its socket is shut
+    down, and another job may open a connection in its place.
 
     Raises:
-        NoFreeConnection: Other periodic work is using all of these connections.
+        NoFreeConnection: Other periodic jobs are using all of these connections.
     """
     if _is_in_transaction():
         yield
@@ -126,7 +128,7 @@ def connect_for_periodic_work() -> Iterator[None]:
     semaphore = _get_slots().periodic_work
     if not semaphore.acquire(timeout=HANDOVER_SECONDS):
         raise NoFreeConnection("Periodic work is using all of its database connections in this process.")
-    has_released = threading.Lock()
+    has_released = threading.Lock()  # An atomic flag, because both the timer and this thread call `release_once`.
 
     def release_once() -> None:
         if has_released.acquire(blocking=False):
@@ -152,7 +154,7 @@ def connect_for_periodic_work() -> Iterator[None]:
 
 
 class _Slots:
-    """The semaphores of a process. A thread holds one of them for as long as its connection may be open."""
+    """The semaphores that limit a process's reserved connections. A thread holds one while its connection is in use."""
 
     def __init__(self) -> None:
         self.short_queries = threading.Semaphore(1)
@@ -160,7 +162,7 @@ class _Slots:
 
 
 _slots_by_process: dict[int, _Slots] = {}
-"""A forked process needs new semaphores, because the threads that held its parent's do not exist in it."""
+"""The semaphores by process ID. A forked process needs its own, because no thread would release the inherited ones."""
 
 
 def _get_slots() -> _Slots:
@@ -174,7 +176,10 @@ def _reset_slots(*, setting: str, **_: Any) -> None:
 
 
 def _is_in_transaction() -> bool:
-    """Return True if the caller, usually a test, must keep its connection, because no other would see its changes."""
+    """Return True if this thread is in a transaction, which usually means a test.
+
+    The thread must then keep its connection, because a new connection would not see its uncommitted changes.
+    """
     return connections[DEFAULT_DB_ALIAS].in_atomic_block
 
 

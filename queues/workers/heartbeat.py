@@ -1,24 +1,26 @@
 """Report workers and their processes in `wh_service_instances`, and read what other workers have reported.
 
-Each process that drains has a row. A Celery worker also has a row of its own, which its main process renews even while
-the pool is idle, busy or being replaced. A row's metadata is a JSON object:
+Each process that drains (runs queued messages) has a row, which `beat` renews. A Celery worker also has a row of its
+own, which its main process renews even while the pool is idle, busy or being replaced.
+
+The `metadata` of a process is a JSON object:
 
 - `generation`: the deployed build.
 - `types`: the message types that the process handles.
-- `perspectives`: the event types that it applies, by perspective.
-- `draining`: the source that it is working on, or null.
-- `sources`: all those that its latest drain serves.
+- `perspectives`: the event types that the process applies, by perspective.
+- `draining`: the source (queue table) that the process is working on, or null.
+- `sources`: all the sources of its latest drain.
 - `message`: a message that has been running for over a second (`id`, `type`, `attempt`, `started_at`), or null.
-- `worker`: only for a pool process, the id of its Celery worker.
-- `is_stopped`: it is known to have exited.
+- `worker`: only for a pool process, the ID of its Celery worker.
+- `is_stopped`: whether the process is known to have exited.
 
-The row of a Celery worker has these in place of `draining`:
+The row of a Celery worker has these keys in place of `draining` and `sources`:
 
-- `name`: its node name.
-- `celery_queues`: those of CELERY_QUEUES that it consumes.
-- `drains`: whether one of those queues delivers messages. Otherwise it reports no handlers.
-- `is_busy`: every pool process has a task.
-- `has_broker`: it is connected to the broker.
+- `name`: the worker's node name.
+- `celery_queues`: the queues of the CELERY_QUEUES setting that the worker consumes.
+- `drains`: whether the worker consumes the Celery queue of a source. If not, it reports no handlers.
+- `is_busy`: whether every pool process has a task.
+- `has_broker`: whether the worker is connected to the broker.
 """
 
 import os
@@ -52,7 +54,7 @@ from queues.workers.connections import MAIN_PROCESS_FALLBACK_SECONDS, connect_fo
 log = get_logger(__name__)
 
 STOP_SECONDS = 5
-"""How long a stopping Celery worker waits for the database to record that."""
+"""How long a stopping Celery worker waits for its row to be marked as stopped."""
 
 
 @cache
@@ -65,7 +67,12 @@ os.register_at_fork(after_in_child=get_instance_id.cache_clear)
 
 
 class CeleryWorker(threading.Thread):
-    """Sends the heartbeats of a Celery worker from its main process. Pool processes inherit `current`."""
+    """A thread in a Celery worker's main process that sends the worker's heartbeats.
+
+    Attributes:
+        current: The instance for this worker, or None outside a Celery worker. Forked pool processes inherit it.
+        controller: Celery's `WorkController`, which has the worker's pool and broker connection.
+    """
 
     current: "CeleryWorker | None" = None
 
@@ -101,10 +108,12 @@ class CeleryWorker(threading.Thread):
         return self.controller.max_memory_per_child if self.child_processes else None
 
     def get_queues(self) -> set[str]:
+        """Return the Celery queues of the CELERY_QUEUES setting that this worker consumes."""
         return set(self.controller.app.amqp.queues.consume_from) & set(conf().get_celery_queues())
 
     def beat(self) -> None:
-        if not (queues := self.get_queues()):  # One of the host project's other workers.
+        """Save one heartbeat, unless this worker consumes none of our queues and only runs the project's own tasks."""
+        if not (queues := self.get_queues()):
             return
         drains = any(conf().get_celery_queue(role) in queues for role in SHORT_NAMES.values())
         # An idle pool can have no processes, for example with --autoscale.
@@ -144,7 +153,13 @@ def stop_celery_heartbeats(**_: Any) -> None:
 
 
 def beat(sources: Sequence[str] = (), *, draining: str | None = None, running: RunningMessage | None = None) -> None:
-    """Report that this process is alive, which handlers it has, and what it is doing."""
+    """Save a heartbeat for this process, with its handlers and its current work.
+
+    Args:
+        sources: All the queue tables that the current drain serves.
+        draining: The table that the process is working on now, if any.
+        running: A long-running message to report, if any.
+    """
     metadata = {**_describe_handlers(), "draining": draining, "sources": list(sources)}
     if CeleryWorker.current:
         metadata["worker"] = str(CeleryWorker.current.id)
@@ -152,7 +167,7 @@ def beat(sources: Sequence[str] = (), *, draining: str | None = None, running: R
 
 
 def report_exit() -> None:
-    """Report that this process is about to exit, so that it is not counted beside its replacement."""
+    """Mark this process as stopped, so that it no longer counts as live once another process has replaced it."""
     with suppress(Error):
         workers.mark_stopped(get_instance_id())
 
@@ -165,13 +180,19 @@ def _describe_handlers() -> dict[str, Any]:
 
 
 def get_recent_instances() -> QuerySet[ServiceInstance]:
-    """Return the workers and processes that were seen within UNHANDLED_GRACE_SECONDS, and may be restarting."""
+    """Return the workers and processes that are live, or that may only be restarting.
+
+    These have sent a heartbeat within UNHANDLED_GRACE_SECONDS, or within INSTANCE_TIMEOUT_SECONDS if that is longer.
+    """
     window = timedelta(seconds=max(conf().unhandled_grace_seconds, conf().instance_timeout_seconds))
     return ServiceInstance.objects.filter(last_heartbeat_at__gt=Now() - window)
 
 
 def get_handled_types(perspective: str | None = None) -> set[str]:
-    """Return the message types, or a perspective's event types, of workers seen within UNHANDLED_GRACE_SECONDS."""
+    """Return the message types that any recently seen worker can handle. See `get_recent_instances`.
+
+    With `perspective`, return the event types that those workers apply to that perspective instead.
+    """
     instances = get_recent_instances()
     if perspective:
         reports = instances.values_list("metadata__perspectives", flat=True).distinct()
@@ -181,7 +202,11 @@ def get_handled_types(perspective: str | None = None) -> set[str]:
 
 
 def get_live_builds() -> Sequence[Build]:
-    """Return the builds of workers seen within INSTANCE_TIMEOUT_SECONDS, ordered by service and name."""
+    """Return the deployed builds that live workers are running, each with its message types and perspectives.
+
+    A worker counts if it runs messages, and has sent a heartbeat within INSTANCE_TIMEOUT_SECONDS. The builds are
+    ordered by service and name.
+    """
     since = Now() - timedelta(seconds=conf().instance_timeout_seconds)
     drains = Q(metadata__isnull=True) | ~Q(metadata__contains={"drains": False})
     instances: Any = ServiceInstance.objects.filter(drains, last_heartbeat_at__gt=since)

@@ -1,4 +1,14 @@
-"""The entries of Celery beat. They only wake workers: `queues.maintenance.periodic` decides what is due."""
+"""Add the periodic tasks of the queues and the dashboard to Celery beat, and find out when beat sends them.
+
+An `Entry` describes one such task. The tasks only wake workers, and `queues.maintenance.periodic` decides which jobs
+are due. The main entry is the *tick*, which makes a worker poll for due messages and jobs.
+
+An entry's schedule can come from three places. Each replaces those before it:
+
+1. The entry's own interval.
+2. An *override*, which is an item in the project's `beat_schedule` setting with the entry's name or task.
+3. A *row*, which is a `PeriodicTask` of django-celery-beat, if that app is installed. Administrators can edit rows.
+"""
 
 import json
 from collections.abc import Collection, Sequence
@@ -19,9 +29,12 @@ from queues.conf import DEFAULT_CELERY_QUEUES, conf
 
 TICK_TASK = "queues.tick"
 QUEUE_HEADER = "configured_queue"
-"""A django-celery-beat row has the name from CELERY_QUEUES in this header. Any other queue was chosen in the admin."""
+"""The header in which a django-celery-beat row stores the queue that the CELERY_QUEUES setting gave it.
+
+If the row's queue differs from this value, an administrator has chosen that queue, and it is left alone.
+"""
 ENTRY_HEADER = "configured_task"
-"""A django-celery-beat row has its original task in this header, which identifies it whatever else is edited."""
+"""The header in which a django-celery-beat row stores its entry's task, so that an edited row can still be found."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,7 +63,10 @@ ENTRIES: list[Entry] = []
 
 @dataclass(frozen=True, kw_only=True)
 class Timetable:
-    """The schedules on which beat sends a task. There is none if its entry is disabled, expired, invalid or deleted."""
+    """The schedules on which Celery beat sends a task.
+
+    `schedules` is empty if beat never sends the task, because its entry is disabled, expired, invalid or deleted.
+    """
 
     schedules: Sequence[BaseSchedule]
 
@@ -59,7 +75,13 @@ class Timetable:
         return bool(self.schedules)
 
     def get_next_time(self, last_run_at: datetime | None, *, since: datetime, now: datetime) -> datetime | None:
-        """Return the first time after the last run, or None. Without a run, the timetable begins at `since`."""
+        """Return when the task is next due, or None if no schedule has a further time.
+
+        Args:
+            last_run_at: When the task last ran, or None if it has never run.
+            since: The time to count from if the task has never run. A fixed interval is then due at this time.
+            now: The current time.
+        """
         times = []
         for schedule in self.schedules:
             if isinstance(schedule, schedules.schedule):  # A fixed interval.
@@ -74,10 +96,10 @@ class Timetable:
 
 
 def get_timetable(entry: Entry) -> Timetable:
-    """Return an entry's timetable, as an administrator or `beat_schedule` has changed it.
+    """Return the schedules on which beat actually sends an entry's task.
 
-    The entry's own interval is the default. An *override*, an item in the project's `beat_schedule`, replaces it. With
-    django-celery-beat, the task's rows replace both, because an administrator can edit them.
+    The entry's own interval is the default. An item in the project's `beat_schedule` overrides that interval. With
+    django-celery-beat, the task's `PeriodicTask` rows replace both, because an administrator can edit them.
 
     Makes at most one query, and another for a solar or clocked schedule.
     """
@@ -122,7 +144,11 @@ def _get_valid_schedules(rows: list[Any]) -> list[BaseSchedule]:
 
 
 def _get_overrides(entry: Entry, app: Any) -> dict[str, Any]:
-    """Return the items of `beat_schedule` that replace an entry: the one with its name, or else those with its task."""
+    """Return the items of Celery's `beat_schedule` setting that override an entry, by name.
+
+    An item with the entry's name takes precedence. Otherwise all items that run the entry's task are returned, except
+    those that are named after another entry.
+    """
     items = app.conf.beat_schedule
     if entry.name in items:
         return {entry.name: items[entry.name]}
@@ -131,13 +157,16 @@ def _get_overrides(entry: Entry, app: Any) -> dict[str, Any]:
 
 
 def get_tick() -> Entry:
-    """Return the entry of the tick. It goes to the `recovery` queue, unless nothing else uses that queue."""
+    """Return the beat entry of the tick, the task that makes a worker poll for due messages and periodic jobs.
+
+    The tick goes to the `recovery` Celery queue if another entry uses that queue, and otherwise to the `inbox` queue.
+    """
     role = "recovery" if any(entry.role == "recovery" for entry in ENTRIES) else "inbox"
     return Entry(name="queues: tick", task=TICK_TASK, role=role)
 
 
 def get_entries() -> list[Entry]:
-    """Return the tick and the entries of other apps."""
+    """Return all beat entries: the tick, which polls for due work, and those that other apps have added to ENTRIES."""
     return [get_tick(), *ENTRIES]
 
 
@@ -148,7 +177,9 @@ def add_to_beat(sender: Service, **_: Any) -> None:
         from django_celery_beat.schedulers import DatabaseScheduler
 
         if isinstance(scheduler, DatabaseScheduler):
-            scheduler.schedule_changed()  # It has read its rows, and only notices changes made after a first call.
+            # The scheduler has already read its rows. It only notices changes that follow its first call of this
+            # method, so make that call before creating the rows.
+            scheduler.schedule_changed()
             create_database_entries()
             return
     scheduler.update_from_dict(
@@ -166,9 +197,13 @@ def add_to_beat(sender: Service, **_: Any) -> None:
 
 
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
-    """Create the missing django-celery-beat rows, if that app is installed. Intervals are rounded to whole seconds.
+    """Create a django-celery-beat `PeriodicTask` for each entry that has none, if that app is installed.
 
-    Existing rows follow a renamed queue, and keep an administrator's edits, including a new name.
+    Intervals are rounded to whole seconds. An existing row keeps an administrator's edits, including a new name. Its
+    queue is updated if CELERY_QUEUES has changed, unless the administrator has chosen another queue.
+
+    Args:
+        exclude_apps: The labels of the apps whose entries to skip.
     """
     if not apps.is_installed("django_celery_beat"):
         return
@@ -199,7 +234,11 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
 
 
 def _find_row(entry: Entry) -> Any:
-    """Return an entry's django-celery-beat row by its name, its header or else its task, or None if it has none."""
+    """Return an entry's django-celery-beat `PeriodicTask`, or None.
+
+    An administrator may have edited the row, so try the entry's name first, then ENTRY_HEADER, and finally any row
+    that runs the entry's task and belongs to no other entry.
+    """
     from django_celery_beat import models
 
     rows = models.PeriodicTask.objects.order_by("pk")
@@ -212,7 +251,10 @@ def _find_row(entry: Entry) -> Any:
 
 
 def _update_row(row: Any, entry: Entry) -> None:
-    """Mark a row as the entry's, and follow a renamed queue. A row with invalid headers is left alone."""
+    """Store ENTRY_HEADER in a django-celery-beat row, and update the row's queue if CELERY_QUEUES has changed.
+
+    A queue that an administrator has chosen is kept. A row whose headers are not a JSON object is left alone.
+    """
     try:
         stored = {**json.loads(row.headers or "{}")}
     except (ValueError, TypeError):

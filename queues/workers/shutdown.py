@@ -1,4 +1,8 @@
-"""Tell the drains in a Celery worker's pool about a shutdown. Celery tells only its main process."""
+"""Let the processes in a Celery worker's pool stop gracefully when the worker shuts down.
+
+A drain task runs many messages, so it must learn of a shutdown in order to stop early. Celery tells only its main
+process. That process therefore sets a flag in shared memory, which the pool processes read with `is_requested`.
+"""
 
 import ctypes
 import mmap
@@ -14,14 +18,14 @@ from billiard.process import current_process
 from celery.signals import worker_shutting_down
 
 SIGNAL_GAP_SECONDS = 2
-"""A SIGTERM that the main process and a pool process receive within this time was sent to all processes."""
+"""If the main process and a pool process get SIGTERM within this time, assume that it was sent to the whole worker."""
 
 # Shared memory, allocated before the pool is forked.
 _is_requested = ctypes.c_bool.from_buffer(mmap.mmap(-1, 1))
 _sigterm_at = ctypes.c_double.from_buffer(mmap.mmap(-1, 8))
 """The `time.monotonic()` value at which the main process last started a warm shutdown because of SIGTERM."""
 _is_signalled = threading.Event()
-"""This process has received SIGTERM during its current task."""
+"""Set if this process has received SIGTERM during its current task. Unlike the values above, it is not shared."""
 
 
 def is_requested() -> bool:
@@ -31,7 +35,10 @@ def is_requested() -> bool:
 
 @worker_shutting_down.connect
 def request_shutdown(*, sig: str = "", how: str = "", **_: Any) -> None:
-    """Make the drains in all of this worker's processes finish their running handlers and release the rest."""
+    """Tell all of this worker's processes to finish their running handlers, and to release their other messages.
+
+    `sig` is the name of the signal, and `how` is Celery's kind of shutdown: "Warm" or "Cold".
+    """
     _is_requested.value = True
     if (sig, how) == ("SIGTERM", "Warm"):
         _sigterm_at.value = time.monotonic()
@@ -39,10 +46,14 @@ def request_shutdown(*, sig: str = "", how: str = "", **_: Any) -> None:
 
 @contextmanager
 def defer_sigterm() -> Iterator[None]:
-    """Let a warm shutdown wait for the block, which must watch `is_requested`.
+    """Keep SIGTERM from killing a pool process during the block, if the signal is part of a warm shutdown.
 
-    systemd sends SIGTERM to every process of a worker, and a pool process would exit at once. But Celery uses the same
-    signal for a cold shutdown and to terminate a task. So it is ignored only if the main process receives it too.
+    The block must check `is_requested`, and finish soon after that returns True.
+
+    systemd stops a worker by sending SIGTERM to all of its processes, which would end a pool process at once. But the
+    signal cannot always be ignored, because Celery also sends it for a cold shutdown and to terminate a task. So the
+    handler waits up to SIGNAL_GAP_SECONDS. If the main process has started a warm shutdown because of SIGTERM too, the
+    signal is ignored. Otherwise it goes to the previous handler.
     """
     previous = signal.getsignal(signal.SIGTERM)
     if current_process().name == "MainProcess" or not callable(previous):
@@ -56,7 +67,7 @@ def defer_sigterm() -> Iterator[None]:
             if time.monotonic() > received_at + SIGNAL_GAP_SECONDS:
                 previous(number, frame)
                 return
-            time.sleep(0.02)  # The drain has its own threads.
+            time.sleep(0.02)  # This blocks only the main thread. Messages keep running on other threads.
 
     signal.signal(signal.SIGTERM, handle_sigterm)
     try:

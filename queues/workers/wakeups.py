@@ -1,7 +1,7 @@
 """Wake-ups: Celery tasks that tell workers to look for new work in the database.
 
-A wake-up carries no data and never expires. If it is lost, the work waits for the next poll. Wake-ups are therefore
-published by a background thread, and a broker failure is logged without delaying or failing the caller.
+A wake-up contains no message, and never expires. If it is lost, the work only waits for the next periodic poll. So
+wake-ups are published by a background thread, and a broker failure is logged without delaying or failing the caller.
 """
 
 import atexit
@@ -34,7 +34,13 @@ _is_suppressed = ContextVar("is_suppressed", default=False)
 
 @dataclass(frozen=True, kw_only=True)
 class Wakeup:
-    """A Celery task to publish, after waiting `delay_seconds` in this process. `role` is a key of CELERY_QUEUES."""
+    """A Celery task that tells a worker to look for work.
+
+    Attributes:
+        task: The name of the task.
+        role: The key in the CELERY_QUEUES setting that selects the Celery queue, such as "inbox".
+        delay_seconds: How long this process waits before it publishes the task.
+    """
 
     task: str
     role: str
@@ -50,7 +56,7 @@ DRAIN_WAKEUPS = {source: Wakeup(task=DRAIN_TASK, role=role, args=(source,)) for 
 
 
 def wake(source: str) -> None:
-    """Request a drain of the source when the current transaction commits."""
+    """Ask a worker to run the due messages of a queue table, such as "wh_inbox", once the transaction commits."""
     send_on_commit(DRAIN_WAKEUPS[source])
 
 
@@ -66,7 +72,8 @@ def send_on_commit(wakeup: Wakeup) -> None:
             unsent.remove(wakeup)
             send(wakeup)
 
-    # Every call registers a callback, because a savepoint rollback may have discarded the earlier ones.
+    # Every call registers a callback, because a savepoint rollback may have discarded the earlier ones. `unsent` makes
+    # sure that only the first callback to run sends the wake-up.
     transaction.on_commit(send_once, robust=True)
 
 
@@ -91,7 +98,7 @@ def suppressed() -> Iterator[None]:
 
 
 def disable() -> None:
-    """Drop all further wake-ups of this process, which finds its work by polling and may have no broker."""
+    """Stop this process from sending wake-ups. Use this if the process polls for its work, and may have no broker."""
     _publisher.suspend(math.inf)
 
 
@@ -104,6 +111,7 @@ def flush(timeout: float = 1) -> bool:
 
 
 def _publish(send_task: Callable[..., object], wakeup: Wakeup) -> bool:
+    """Send a wake-up to the broker. If that fails, log the error and return False."""
     try:
         send_task(
             wakeup.task,
@@ -121,17 +129,22 @@ def _publish(send_task: Callable[..., object], wakeup: Wakeup) -> bool:
 
 
 class _ThreadState(threading.local):
+    """The wake-ups that wait for the current thread's transaction to commit."""
+
     def __init__(self) -> None:
         self.unsent: set[Wakeup] = set()
 
 
 class _Publisher:
-    """Publishes wake-ups from a thread that runs while any are scheduled. Times are `time.monotonic()` values."""
+    """Publishes wake-ups from a background thread, which starts on demand and exits when none is left.
+
+    All times are `time.monotonic()` values.
+    """
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
-        self._due_at: dict[Wakeup, float] = {}
-        self._debounced_until: dict[Wakeup, float] = {}
+        self._due_at: dict[Wakeup, float] = {}  # When to publish each scheduled wake-up.
+        self._debounced_until: dict[Wakeup, float] = {}  # When each recently published wake-up may be repeated.
         self._suspended_until = -math.inf
         self._is_running = False
 
@@ -149,6 +162,7 @@ class _Publisher:
             self._condition.notify_all()
 
     def suspend(self, seconds: float) -> None:
+        """Drop the scheduled wake-ups, and any that are requested within the next `seconds`."""
         with self._condition:
             self._suspended_until = max(self._suspended_until, time.monotonic() + seconds)
             self._due_at.clear()
