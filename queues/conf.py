@@ -177,10 +177,12 @@ class QueueSettings:
     def _check_numbers(self) -> None:
         """Validate the numeric settings that are the same for all sources."""
         _check_integer("MAX_CONNECTIONS", self.max_connections, MIN_CONNECTIONS, 10_000)
-        for name in (setting.name for setting in fields(self) if setting.type in (int, float)):
+        numeric_names = [setting.name for setting in fields(self) if setting.type in (int, float)]
+        for name in numeric_names:
             value = getattr(self, name)
             allows_zero = name in ("unhandled_grace_seconds", "delivery_log_months_ahead")
-            if not isinstance(value, int | float) or not (value >= 0 if allows_zero else value > 0):
+            is_valid = isinstance(value, int | float) and (value > 0 or (allows_zero and value == 0))
+            if not is_valid:
                 raise InvalidSetting(name.upper(), value, "0 or more" if allows_zero else "more than 0")
         if self.renewal_seconds >= self.lease_seconds:
             expected = f"less than LEASE_SECONDS ({self.lease_seconds})"
@@ -199,7 +201,8 @@ class QueueSettings:
                 _check_integer(name, value, 1, 2**31 - 1)
         if floor is not None and ceiling is not None and floor > ceiling:
             raise InvalidSetting("MIN_ATTEMPTS_OVERRIDE", floor, f"at most MAX_ATTEMPTS_OVERRIDE ({ceiling})")
-        if (delay_ceiling := self._get_for_source("max_delays_override", source)) is not None:
+        delay_ceiling = self._get_for_source("max_delays_override", source)
+        if delay_ceiling is not None:
             _check_integer("MAX_DELAYS_OVERRIDE", delay_ceiling, 0, 2**31 - 1)
         self.get_retry_limits(source)  # Validates MAX_ATTEMPTS and MAX_DELAYS.
         if self.log_mode(source) not in LOG_MODES:
@@ -212,7 +215,8 @@ class QueueSettings:
         if not set(value) <= set(SHORT_NAMES.values()):
             expected = f"one value, or a mapping whose keys are among {', '.join(SHORT_NAMES.values())}"
             raise InvalidSetting(name.upper(), value, expected)
-        return value.get(SHORT_NAMES[source], getattr(QueueSettings, name))
+        default = getattr(QueueSettings, name)
+        return value.get(SHORT_NAMES[source], default)
 
     def get_retry_limits(
         self,
@@ -285,10 +289,12 @@ def _check_routes(routes: object) -> None:
 def _check_route_options(destination: str, transport: str, options: Mapping[str, Any]) -> None:
     allowed = TRANSPORT_OPTIONS[transport]
     for name, value in options.items():
-        if name not in allowed or not isinstance(value, allowed[name]) or (value == "" and name != "routing_key"):
+        has_valid_type = name in allowed and isinstance(value, allowed[name])
+        if not has_valid_type or (value == "" and name != "routing_key"):
             expected = f"a valid option of the {transport} transport ({', '.join(allowed) or 'it has none'})"
             raise InvalidSetting(f"ROUTES[{destination!r}]", mask({name: value}), expected)
-    if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:
+    url = options.get("url")
+    if url and urlsplit(url).scheme not in BROKER_SCHEMES:
         expected = f"a URL that starts with {', '.join(f'{scheme}://' for scheme in BROKER_SCHEMES)}"
         raise InvalidSetting(f"ROUTES[{destination!r}]", mask({"url": url}), expected)
 
@@ -317,7 +323,10 @@ def _check_masking(keys: Any, exempt_keys: Any, patterns: object) -> None:
             isinstance(name, str) and normalize_key(name) and "*" not in name for name in names
         ):
             raise InvalidSetting(setting, names, "a list of field names, without wildcards")
-    if {tuple(split_name(key)) for key in keys} & {tuple(split_name(key)) for key in exempt_keys}:
+    # Names are compared by their words, so that "apiKey" and "api_key" are the same name.
+    masked_names = {tuple(split_name(key)) for key in keys}
+    exempt_names = {tuple(split_name(key)) for key in exempt_keys}
+    if masked_names & exempt_names:
         raise InvalidSetting("MASK_EXEMPT_KEYS", exempt_keys, "a list of field names that are not in MASK_KEYS")
     try:
         is_valid = isinstance(patterns, list | tuple) and not any(re.search(pattern, "") for pattern in patterns)

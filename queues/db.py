@@ -111,9 +111,9 @@ def uuid_array(ids: Iterable[UUID]) -> str:
 
 def create_connection() -> Any:
     """Return a new, unopened connection to the default database, with the limits that its OPTIONS do not set."""
-    created = connections.create_connection(DEFAULT_DB_ALIAS).copy()
-    created.settings_dict["OPTIONS"].update(get_missing_options(created.settings_dict))
-    return created
+    new_connection = connections.create_connection(DEFAULT_DB_ALIAS).copy()
+    new_connection.settings_dict["OPTIONS"].update(get_missing_options(new_connection.settings_dict))
+    return new_connection
 
 
 def get_missing_options(database: Mapping[str, Any]) -> dict[str, Any]:
@@ -127,7 +127,8 @@ def use_unpooled_connection() -> Any:
 
     It never waits for the pool, and once it is closed, a forked process has nothing to inherit.
     """
-    unpooled = connections[DEFAULT_DB_ALIAS] = create_connection()
+    unpooled = create_connection()
+    connections[DEFAULT_DB_ALIAS] = unpooled
     unpooled.settings_dict["OPTIONS"].pop("pool", None)
     return unpooled
 
@@ -138,9 +139,13 @@ def set_server_keepalives(session: Any, options: Mapping[str, Any]) -> None:
     Values that were set for the database, the role or the session are kept. Startup options would save this query, but
     PgBouncer refuses them.
     """
-    values = {"tcp_" + name.removeprefix("tcp_"): str(options[name]) for name in KEEPALIVES if name in options}
-    if values and str(options.get("keepalives")) != "0" and not session.info.host.startswith("/"):
-        session.execute(_SET_KEEPALIVES, [list(values), list(values.values())])
+    # libpq's option "keepalives_idle" is called "tcp_keepalives_idle" on the server. "tcp_user_timeout" keeps its name.
+    settings = {"tcp_" + name.removeprefix("tcp_"): str(options[name]) for name in KEEPALIVES if name in options}
+    if not settings or str(options.get("keepalives")) == "0":
+        return
+    is_unix_socket = session.info.host.startswith("/")
+    if not is_unix_socket:
+        session.execute(_SET_KEEPALIVES, [list(settings), list(settings.values())])
         session.commit()
 
 

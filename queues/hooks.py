@@ -37,7 +37,8 @@ def parse_dead_letter(message: Message) -> DeadLetter:
         letter = replace(letter, is_recovery_scheduled=store.is_recovery_scheduled(letter.id))
     if body and letter.failure:
         subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))
-        error, trace = body.hide_secrets(letter.failure.message), body.hide_secrets(letter.failure.trace)
+        error = body.hide_secrets(letter.failure.message)
+        trace = body.hide_secrets(letter.failure.trace)
         return replace(letter, failure=replace(letter.failure, message=error, trace=trace, subjects=subjects))
     return letter
 

@@ -175,7 +175,8 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
     validate(message)
     encoded = message.encode(conf().payload_limits(), encoder=get_json_encoder(), keep_bytes=keep_bytes)
     metadata: dict[str, Any] = {}
-    if headers := _add_request_ids({**tracing.get_trace_headers(), **message.headers}):
+    headers = _add_request_ids({**tracing.get_trace_headers(), **message.headers})
+    if headers:
         metadata["headers"] = headers
     if message.stream is not None:
         metadata["stream"] = str(message.stream)
@@ -199,11 +200,15 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
 def _add_request_ids(own_headers: dict[str, str]) -> dict[str, str]:
     """Add the request IDs of the message that is being handled, unless they are already set, secret or do not fit."""
     headers = own_headers
-    for name, value in (calling.current_headers.get() or {}).items():
+    parent_headers = calling.current_headers.get() or {}
+    for name, value in parent_headers.items():
         if not is_request_id(name) or name.lower() in map(str.lower, headers):
             continue
         text = str(value) if type(value) is int else value
-        if not is_storable_text(text) or len(text) > MAX_REQUEST_ID_LENGTH or mask({name: text}) != {name: text}:
+        if not is_storable_text(text) or len(text) > MAX_REQUEST_ID_LENGTH:
+            continue
+        is_secret = mask({name: text}) != {name: text}
+        if is_secret:
             continue
         extended = {**headers, name: text}
         size = sum(len((key + item).encode()) for key, item in extended.items())

@@ -67,15 +67,19 @@ class _Output:
             trace = f"\n{values.pop('exception')}" if "exception" in values else ""
             details = "".join(f" {key}={value!r}" for key, value in values.items()) + trace
             # Monitors group records by their template, so the event belongs in it.
-            getattr(logging.getLogger(self.name), method)(event.replace("%", "%%") + "%s", details, exc_info=False)
+            template = event.replace("%", "%%") + "%s"
+            log_method = getattr(logging.getLogger(self.name), method)
+            log_method(template, details, exc_info=False)
 
 
 def mask_event(_logger: Any, _method: str, event: Any) -> Any:
     """Mask the texts of an event. This is a structlog processor, and belongs after `format_exc_info`."""
     for key, value in event.items():
         if isinstance(value, str):
-            is_whole = key in ("event", "exception")
-            event[key] = mask_text(value) if is_whole else mask_and_truncate(value, MAX_VALUE_LENGTH)
+            if key in ("event", "exception"):
+                event[key] = mask_text(value)
+            else:
+                event[key] = mask_and_truncate(value, MAX_VALUE_LENGTH)
     return event
 
 

@@ -133,7 +133,8 @@ def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
 def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
     metadata: dict[str, object] = {"headers": message.get_truncated_headers()}
     declared = {"content_type": message.content_type, "content_encoding": message.content_encoding}
-    if properties := {name: excerpt(value, MAX_NAME_LENGTH) for name, value in declared.items() if value}:
+    properties = {name: excerpt(value, MAX_NAME_LENGTH) for name, value in declared.items() if value}
+    if properties:
         metadata["properties"] = properties  # They select the decoder that displays the body.
     if stream := message.get_stream():
         metadata["stream"] = stream
@@ -159,7 +160,8 @@ def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
     Without a dead-letter store they go to the inbox unparsed, so that they are not lost.
     """
     new_ids = messages.record_ids([message.message_id for message in rejected])
-    new_messages = list({message.message_id: message for message in rejected if message.message_id in new_ids}.values())
+    new_by_id = {message.message_id: message for message in rejected if message.message_id in new_ids}
+    new_messages = list(new_by_id.values())  # An ID that occurs twice in the batch is stored once.
     if not new_messages:
         return 0
     if store := dead_letter_store():

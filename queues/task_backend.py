@@ -83,8 +83,9 @@ class QueuesBackend(BaseTaskBackend):
         now = timezone.now()
         result = _build_result(task, "", args, kwargs, enqueued_at=now)  # Applies Django's rules for arguments.
         runner = register(task)
+        message_type = task.module_path if self.alias == runner.alias else f"{task.module_path}@{self.alias}"
         message = NewMessage(
-            type=task.module_path if self.alias == runner.alias else f"{task.module_path}@{self.alias}",
+            type=message_type,
             payload={"args": result.args, "kwargs": result.kwargs},
             parameters=runner.parameters,
             headers={"task-backend": self.alias, "task-queue": task.queue_name},
@@ -109,10 +110,10 @@ class QueuesBackend(BaseTaskBackend):
         if urlconf := getattr(settings, "ROOT_URLCONF", None):
             import_module(urlconf)  # Finds the tasks that only views import.
         for name in registry.types():
-            if (runner := _get_runner(name)) and runner.is_late and name == runner.task.module_path:
+            runner = _get_runner(name)
+            if runner and runner.is_late and name == runner.task.module_path and runner.alias == self.alias:
                 message = f"Workers may not find the task {name}, because it is not imported when Django starts."
-                if runner.alias == self.alias:
-                    messages.append(checks.Warning(message, hint=IMPORT_HINT, id="queues.W009"))
+                messages.append(checks.Warning(message, hint=IMPORT_HINT, id="queues.W009"))
         return messages
 
 
@@ -121,7 +122,10 @@ class TaskRunner:
 
     def __init__(self, task: Task[..., Any], backend: QueuesBackend, *, is_late: bool) -> None:
         update_wrapper(self, task.func, updated=())
-        self.task, self.alias, self.sender, self.is_late = task, backend.alias, type(backend), is_late
+        self.task = task
+        self.alias = backend.alias
+        self.sender = type(backend)
+        self.is_late = is_late
         self.backend_settings = task_backends.settings
         self.options = backend.defaults | _get_options(task)
         self.parameters = describe_parameters(task.func, skip=1 if task.takes_context else 0)
@@ -134,7 +138,8 @@ class TaskRunner:
                 pass
             case _:
                 raise Terminal('The payload of a task must be an object with the list "args" and the object "kwargs".')
-        task, now = self.task, timezone.now()
+        task = self.task
+        now = timezone.now()
         queue_name = message.headers.get("task-queue", task.queue_name)
         if (self.alias, queue_name) != (task.backend, task.queue_name):
             with suppress(InvalidTask):  # The queue name may have been removed from the settings since.
@@ -171,11 +176,15 @@ class TaskRunner:
 
 def discover() -> None:
     """If the project uses this backend, import and register the `tasks` module of each app, and the MODULES."""
-    if not (backends := _get_backends()):
+    backends = _get_backends()
+    if not backends:
         return
-    names = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
-    for name in [*names, *(name for backend in backends.values() for name in backend.modules)]:
-        for value in list(vars(import_module(name)).values()):
+    module_names = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
+    for backend in backends.values():
+        module_names.extend(backend.modules)
+    for module_name in module_names:
+        module = import_module(module_name)
+        for value in list(vars(module).values()):
             # The tasks of other backends can come here with using(). isinstance() would evaluate lazy objects.
             if issubclass(type(value), Task):
                 register(value)
@@ -187,18 +196,24 @@ def register(task: Task[..., Any]) -> TaskRunner:
     That runner handles the type `task.module_path`. With several backends, `using(backend=...)` can choose the options
     of another, so there is also a type `<path>@<alias>` for each.
     """
-    path, is_late = task.module_path, apps.ready
-    if (known := _get_runner(path)) and known.task.func is task.func:
-        if (task.takes_context, _get_options(task)) != (known.task.takes_context, _get_options(known.task)):
+    path = task.module_path
+    is_late = apps.ready
+    existing = _get_runner(path)
+    if existing and existing.task.func is task.func:
+        if (task.takes_context, _get_options(task)) != (existing.task.takes_context, _get_options(existing.task)):
             raise InvalidTask(f"{path} is already a task with other options. Define another function.")
-        if known.backend_settings is task_backends.settings:
-            return known
-        task, is_late = known.task, known.is_late  # A test has overridden the TASKS setting.
+        if existing.backend_settings is task_backends.settings:
+            return existing
+        # A test has overridden the TASKS setting, so register the original definition again with the new options.
+        task = existing.task
+        is_late = existing.is_late
 
     backends = _get_backends()
-    runners = {path: TaskRunner(task, backends.get(task.backend) or next(iter(backends.values())), is_late=is_late)}
+    default_backend = backends.get(task.backend) or next(iter(backends.values()))
+    runners = {path: TaskRunner(task, default_backend, is_late=is_late)}
     if len(backends) > 1:
-        runners |= {f"{path}@{alias}": TaskRunner(task, each, is_late=is_late) for alias, each in backends.items()}
+        for alias, backend in backends.items():
+            runners[f"{path}@{alias}"] = TaskRunner(task, backend, is_late=is_late)
     for message_type, runner in runners.items():
         try:
             registry.add(_build_handler(message_type, runner, **runner.options))
@@ -211,7 +226,8 @@ def _get_backends() -> dict[str, QueuesBackend]:
     backends = {}
     for alias in task_backends:
         with suppress(InvalidTaskBackend):  # Django's system check reports it.
-            if isinstance(backend := task_backends[alias], QueuesBackend):
+            backend = task_backends[alias]
+            if isinstance(backend, QueuesBackend):
                 backends[alias] = backend
     return backends
 
@@ -222,7 +238,8 @@ def _get_runner(message_type: str) -> TaskRunner | None:
 
 
 def _get_options(task: Task[..., Any]) -> dict[str, Any]:
-    return {name: value for name in DEFAULT_OPTIONS if (value := getattr(task, name, UNSET)) is not UNSET}
+    options = {name: getattr(task, name, UNSET) for name in DEFAULT_OPTIONS}
+    return {name: value for name, value in options.items() if value is not UNSET}
 
 
 def _build_handler(message_type: str, function: Any, *, time_limit: Any, atomic: Any, **options: Any) -> Handler:

@@ -121,8 +121,9 @@ def cleanup() -> None:
     """Maintain the delivery log's partitions. Delete stale workers and circuits, expired IDs and retired queues."""
     subscriptions.delete_retired_events()
     partitions.create_upcoming(conf().delivery_log_months_ahead)
-    if (days := conf().delivery_log_retention_days) is not None:
-        partitions.drop_expired(days)
+    retention_days = conf().delivery_log_retention_days
+    if retention_days is not None:
+        partitions.drop_expired(retention_days)
     heartbeat.delete_stale()
     stranded.delete_unused_circuits()
     deduplication.delete_expired()

@@ -63,7 +63,8 @@ def call(function: Callable[..., object], *arguments: Any) -> object:
 
 
 async def _await_result(awaitable: Awaitable[object]) -> object:
-    loop, get_deadline = asyncio.get_running_loop(), deadline_getter.get()
+    loop = asyncio.get_running_loop()
+    get_deadline = deadline_getter.get()
     timer: asyncio.TimerHandle | None = None
 
     def check_deadline() -> None:

@@ -135,11 +135,15 @@ def by_unsent_request(exc: BaseException) -> Classification | None:
     """Recognise a network error whose class leaves open that it occurred before the request was sent."""
     if by_class(exc) != _retryable(FailureReason.TRANSPORT_EXCEPTION):
         return None
+    not_ready = _retryable(FailureReason.TRANSPORT_NOT_READY)
     for error in unwrap(exc):
-        is_unsent = _retryable(FailureReason.TRANSPORT_NOT_READY) in (by_class(error), by_connection(error))
-        if is_unsent or not _get_functions(error).isdisjoint(_CONNECTING):
-            return _retryable(FailureReason.TRANSPORT_NOT_READY)
-        if not any(_get_short_name(cls) in _WRAPPERS for cls in type(error).__mro__):
+        if not_ready in (by_class(error), by_connection(error)):
+            return not_ready
+        was_connecting = not _get_functions(error).isdisjoint(_CONNECTING)
+        if was_connecting:
+            return not_ready
+        is_wrapper = any(_get_short_name(cls) in _WRAPPERS for cls in type(error).__mro__)
+        if not is_wrapper:
             break
     return None
 
@@ -147,7 +151,8 @@ def by_unsent_request(exc: BaseException) -> Classification | None:
 def by_smtp_reply(exc: BaseException) -> Classification | None:
     """Classify the replies with which a mail server asks `smtplib` to try again later."""
     codes = [safe_getattr(exc, "smtp_code")]
-    if type(recipients := safe_getattr(exc, "recipients")) is dict:  # SMTPRecipientsRefused: nobody got the mail.
+    recipients = safe_getattr(exc, "recipients")
+    if type(recipients) is dict:  # SMTPRecipientsRefused has `{address: (code, text)}`. Nobody got the mail.
         codes += [reply[0] for reply in recipients.values() if type(reply) is tuple and reply]
     if not any(code in _SMTP_TRY_LATER for code in codes):
         return None
@@ -169,7 +174,8 @@ def by_connection(exc: BaseException) -> Classification | None:
 def by_status(exc: BaseException) -> Classification | None:
     """Classify an HTTP error by its status. Most 4xx statuses depend on the application and stay unclassified."""
     status = get_http_status(exc) or safe_getattr(exc, "http_status")  # Stripe's name
-    if type(response := safe_getattr(exc, "response")) is dict and "ResponseMetadata" in response:  # botocore
+    response = safe_getattr(exc, "response")
+    if type(response) is dict and "ResponseMetadata" in response:  # botocore
         is_throttled = response.get("Error", {}).get("Code") in _AWS_THROTTLING_CODES
         status = 429 if is_throttled else response["ResponseMetadata"].get("HTTPStatusCode")
     if type(status) is not int:
@@ -184,13 +190,18 @@ def _retryable(reason: FailureReason | None) -> Classification | None:
 
 def _get_functions(exc: BaseException) -> set[str]:
     """Return the functions in an exception's traceback, as "package.name"."""
-    frames = [frame for frame, _ in walk_tb(safe_getattr(exc, "__traceback__"))]
-    return {f"{str(frame.f_globals.get('__name__')).partition('.')[0]}.{frame.f_code.co_name}" for frame in frames}
+    functions: set[str] = set()
+    for frame, _ in walk_tb(safe_getattr(exc, "__traceback__")):
+        module = str(frame.f_globals.get("__name__"))
+        package = module.partition(".")[0]
+        functions.add(f"{package}.{frame.f_code.co_name}")
+    return functions
 
 
 def _get_short_name(cls: type) -> str:
     module, _, name = qualified_name(cls).rpartition(".")
-    return f"{module.partition('.')[0].lstrip('_')}.{name}"
+    package = module.partition(".")[0].lstrip("_")  # For example, `csv.Error` is defined in the C module `_csv`.
+    return f"{package}.{name}"
 
 
 # The class is checked before the status, so that a parse error with status 400 counts as a serialization error.

@@ -159,8 +159,11 @@ def stream_uuid(stream: str | UUID | None) -> UUID | None:
 
 def find_stream_ids(term: str) -> list[UUID]:
     """Return the ids that a stream filter can mean. 32 hexadecimal digits are a name, or an id without hyphens."""
-    ids = [stream_uuid(term or None), UUID(term) if re.fullmatch("[0-9a-fA-F]{32}", term) else None]
-    return [stream_id for stream_id in ids if stream_id]
+    stream_id = stream_uuid(term or None)
+    stream_ids = [stream_id] if stream_id else []
+    if re.fullmatch("[0-9a-fA-F]{32}", term):
+        stream_ids.append(UUID(term))
+    return stream_ids
 
 
 def as_uuid(text: object) -> UUID | None:
@@ -184,9 +187,10 @@ def parse_line(line: bytes, *, limits: PayloadLimits) -> NewMessage:
         raise InvalidMessage(f"invalid JSON: {exc.reason}") from exc
     document = {key: value for key, (value, _) in members.items() if value is not None}
     raw_values = {key: raw for key, (_, raw) in members.items()}
-    message = (
-        _parse_cloud_event(document, raw_values) if "specversion" in document else _parse_native(document, raw_values)
-    )
+    if "specversion" in document:
+        message = _parse_cloud_event(document, raw_values)
+    else:
+        message = _parse_native(document, raw_values)
     validate(message)
     return message
 

@@ -72,7 +72,11 @@ class Delay(Exception):
     """
 
     def __init__(self, by: timedelta | float, reason: str = "") -> None:
-        requested = by if isinstance(by, timedelta) else timedelta(seconds=max(min(by, MAX_WAIT.total_seconds()), 0))
+        if isinstance(by, timedelta):
+            requested = by
+        else:  # Clamp the number first, because `timedelta` overflows on a huge one.
+            seconds = max(min(by, MAX_WAIT.total_seconds()), 0)
+            requested = timedelta(seconds=seconds)
         self.by = max(min(requested, MAX_WAIT), timedelta(0))
         super().__init__(reason or f"Delayed by {self.by}")
 
@@ -125,13 +129,15 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
     reason = FailureReason.UNKNOWN
     for index, exception in enumerate(chain):
         if classification := _classify(exception, classifiers):
-            is_terminal, reason = is_terminal or classification.permanent, classification.reason
+            is_terminal = is_terminal or classification.permanent
+            reason = classification.reason
             if reason in OUTAGE_REASONS and any(_is_bug_in_error_handling(outer) for outer in chain[:index]):
                 reason = FailureReason.UNKNOWN
             elif reason in OUTAGE_REASONS and _may_have_taken_effect(chain[index:], classifiers):
                 reason = FailureReason.TRANSPORT_EXCEPTION
             break
-    return ErrorHandling(action=ErrorAction.TERMINAL if is_terminal else ErrorAction.RETRY, reason=reason)
+    action = ErrorAction.TERMINAL if is_terminal else ErrorAction.RETRY
+    return ErrorHandling(action=action, reason=reason)
 
 
 def _classify(exception: BaseException, classifiers: Sequence[Classifier]) -> Classification | None:
@@ -152,7 +158,9 @@ def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence
     """Return True if any request in a chain may have been served, such as the one before a refused fallback."""
     explained: set[int] = set()  # The IDs of the low-level errors behind the exceptions that are already classified.
     for exception in chain:
-        if id(exception) not in explained and (classification := _classify(exception, classifiers)):
+        if id(exception) in explained:
+            continue
+        if classification := _classify(exception, classifiers):
             if classification.reason is FailureReason.TRANSPORT_EXCEPTION:
                 return True
             explained.update(map(id, unwrap(exception)))
@@ -167,13 +175,18 @@ def unwrap(exception: BaseException) -> Iterator[BaseException]:
         context = safe_getattr(error, "__context__")
         # Without `from`, an error counts as a wrapper of its context only if the function that caught the context has
         # raised it. A built-in error, such as that of a system call, is a separate failure even then.
-        raised_in = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))][-1:]
+        frames = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))]
         caught_in = safe_getattr(safe_getattr(context, "__traceback__"), "tb_frame")
-        is_translated = caught_in in raised_in and type(error).__module__ != "builtins"
-        links = [safe_getattr(error, "__cause__"), safe_getattr(error, "reason"), context if is_translated else None]
-        if type(arguments := safe_getattr(error, "args")) is tuple:
-            links += arguments
-        error = next((link for link in links if safe_isinstance(link, BaseException)), None)
+        is_raised_by_catcher = bool(frames) and frames[-1] is caught_in
+        wraps_context = is_raised_by_catcher and type(error).__module__ != "builtins"
+
+        candidates = [safe_getattr(error, "__cause__"), safe_getattr(error, "reason")]
+        if wraps_context:
+            candidates.append(context)
+        arguments = safe_getattr(error, "args")
+        if type(arguments) is tuple:
+            candidates += arguments
+        error = next((candidate for candidate in candidates if safe_isinstance(candidate, BaseException)), None)
         if error is None:
             return
 

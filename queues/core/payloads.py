@@ -101,7 +101,8 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False)
         notice = "not the exact bytes: PostgreSQL cannot store part of this payload as JSON"
         placeholder = json.dumps({PLACEHOLDER_KEY: notice, "value": _approximate(value)}, allow_nan=False)
         return EncodedPayload(json=placeholder, raw=raw, size=len(raw))
-    return EncodedPayload(json=text, raw=raw if keep_bytes or parser.changes_number else None, size=len(raw))
+    needs_bytes = keep_bytes or parser.changes_number
+    return EncodedPayload(json=text, raw=raw if needs_bytes else None, size=len(raw))
 
 
 def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadLimits) -> Any:
@@ -112,7 +113,9 @@ def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadL
     Raises:
         PayloadUnreadable: The payload is not UTF-8 JSON, is too deeply nested, or has a number with too many digits.
     """
-    return _EXACT_PARSER.parse(_decode_utf8(raw) if raw is not None else json_text or "", limits)
+    if raw is not None:
+        return _EXACT_PARSER.parse(_decode_utf8(raw), limits)
+    return _EXACT_PARSER.parse(json_text or "", limits)
 
 
 def parse_members(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[Any, bytes]]:
@@ -198,7 +201,9 @@ def fold_nested(text: str, *, depth: int, max_tokens: int = sys.maxsize) -> tupl
                 outline.append(f"[{len(parts)}]")
                 parts.append(text[start : index + 1])
                 start = index + 1
-    return "".join(outline) + (text[start:] if level <= depth else ""), parts
+    if level <= depth:  # Otherwise the text ends inside a part that is never closed, which is dropped.
+        outline.append(text[start:])
+    return "".join(outline), parts
 
 
 def exceeds_depth(text: str, limit: int) -> bool:
@@ -235,7 +240,8 @@ class _JsonbCheckingParser(_StrictParser):
     """A single-use parser that also detects values that would not survive storage as jsonb."""
 
     def __init__(self) -> None:
-        self.needs_placeholder = self.changes_number = False
+        self.needs_placeholder = False
+        self.changes_number = False
         super().__init__(parse_float=self._parse_float, object_pairs_hook=self._build_object)
 
     def _parse_int(self, digits: str) -> int:

@@ -194,17 +194,21 @@ class Registry:
 
         Another build's rename is ignored if this build registers both names, because it treats them as two types.
         """
-        stored = [names for names in self.stored_renames if not all(map(self._is_registered, names))]
-        return _follow_renames(types, [*self.renames.items(), *stored])
+        stored_renames = [pair for pair in self.stored_renames if not all(map(self._is_registered, pair))]
+        return _follow_renames(types, [*self.renames.items(), *stored_renames])
 
     def get_current_name(self, message_type: str) -> str:
         """Return this build's name for a type: the newest one that it declares, or else one that it registers."""
         names = self.with_other_names([message_type])
         newest = [name for name in names if name in self.renames.values() and name not in self.renames]
-        return next(iter(newest or filter(self._is_registered, names)), message_type)
+        if newest:
+            return newest[0]
+        return next(filter(self._is_registered, names), message_type)
 
     def _is_registered(self, name: str) -> bool:
-        return name in self._handlers or any(name in each.event_types for each in self._projections.values())
+        if name in self._handlers:
+            return True
+        return any(name in projection.event_types for projection in self._projections.values())
 
     def get(self, message_type: str) -> Handler | None:
         """Return the handler of a type, which may be registered under another of the type's names."""
@@ -245,18 +249,22 @@ class Registry:
         for name, key in self.perspective_keys.items():
             if key == perspective:
                 return self._projections.get(name)
-        return next((each for each in self._projections.values() if perspective in each.names), None)
+        for projection in self._projections.values():
+            if perspective in projection.names:
+                return projection
+        return None
 
     def projections(self) -> tuple[Projection, ...]:
         return tuple(self._projections[name] for name in sorted(self._projections))
 
     def describe_projections(self) -> dict[str, list[str]]:
         """Return all names of the event types that this process applies, by each known name of their perspective."""
-        return {
-            name: list(self.with_other_names(each.event_types))
-            for each in self.projections()
-            for name in (*each.names, self.perspective_keys.get(each.perspective, each.perspective))
-        }
+        types_by_name: dict[str, list[str]] = {}
+        for projection in self.projections():
+            key = self.perspective_keys.get(projection.perspective, projection.perspective)
+            for name in (*projection.names, key):
+                types_by_name[name] = list(self.with_other_names(projection.event_types))
+        return types_by_name
 
     @contextmanager
     def temporary(self) -> Iterator["Registry"]:
@@ -270,12 +278,16 @@ class Registry:
 
 def _follow_renames(types: Iterable[str], renames: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Map each name that a chain of renames connects to one of the types, in either direction, to that type."""
-    links = [link for former_name, name in renames for link in ((former_name, name), (name, former_name))]
+    links: list[tuple[str, str]] = []
+    for former_name, new_name in renames:
+        links += [(former_name, new_name), (new_name, former_name)]
     links += [(get_hook_type(first), get_hook_type(second)) for first, second in links]
     names = {name: name for name in types}
-    while reached := {second: names[first] for first, second in links if first in names and second not in names}:
+    while True:
+        reached = {second: names[first] for first, second in links if first in names and second not in names}
+        if not reached:
+            return names
         names |= reached
-    return names
 
 
 registry = Registry()

@@ -167,10 +167,12 @@ def _list_backlogs(source: str) -> list[_Backlog]:
         return _list_event_backlogs()
     if source == OUTBOX:
         outgoing = OutboxMessage.objects.filter(processed_at=None)
-        return [
-            _Backlog(name, outgoing.filter(message_type=name, destination=to), not to or routes.has_route(to))
-            for name, to in outgoing.values_list("message_type", "destination").distinct()
-        ]
+        backlogs: list[_Backlog] = []
+        for name, destination in outgoing.values_list("message_type", "destination").distinct():
+            # A message without a destination does not wait for a route. Its attempts fail with `NoRoute`.
+            is_handled = not destination or routes.has_route(destination)
+            backlogs.append(_Backlog(name, outgoing.filter(message_type=name, destination=destination), is_handled))
+        return backlogs
     rows = InboxMessage.objects.filter(processed_at=None)
     return [
         _Backlog(name, rows.filter(message_type=name), is_handled=registry.get(name) is not None)
@@ -205,7 +207,11 @@ def _skip_next_delay(backlogs: Sequence[_Backlog], *, after: datetime) -> bool:
         for backlog in backlogs
         if backlog.is_handled
     ]
-    due_times = [due_at for rows in delayed if (due_at := rows.aggregate(first=Min("scheduled_for"))["first"])]
+    due_times: list[datetime] = []
+    for rows in delayed:
+        due_at = rows.aggregate(first=Min("scheduled_for"))["first"]
+        if due_at:
+            due_times.append(due_at)
     if not due_times:
         return False
     skipped = max(min(due_times) - database_now(), timedelta(0))

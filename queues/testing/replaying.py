@@ -27,7 +27,8 @@ def prepare_replay(export: Export, **task_options: bool) -> Replay:
 
 def _prepare_handler(export: Export) -> Replay:
     """Return the call of an inbox handler, a hook or a projection, whose cursor is left alone."""
-    letter, body = export.letter, export.body
+    letter = export.letter
+    body = export.body
     perspective = letter.get("perspective")
     source = PERSPECTIVES if perspective else INBOX
     handler, name = _find_handler(letter["type"], perspective)

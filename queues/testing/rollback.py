@@ -27,14 +27,14 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
     """
 
     def begin(connection: Any) -> Any:
-        expects_autocommit = not (is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in own)
+        expects_transaction = is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in thread_connections
         atomic = transaction.atomic(connection.alias)
         atomic.__enter__()
         if connection.vendor == "postgresql":
             with connection.cursor() as cursor:
                 cursor.execute(_FAIL_ON_COMMIT)
         stack.enter_context(connection.execute_wrapper(_refuse_commit))
-        if expects_autocommit:
+        if not expects_transaction:
             stack.enter_context(connection.execute_wrapper(_AutocommitEmulation()))
         return atomic
 
@@ -43,9 +43,9 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
             begin(connection)
             stack.callback(connection.connection.close)  # Only its own thread could leave the atomic block.
 
-    own = connections.all()
+    thread_connections = connections.all()
     with ExitStack() as stack:
-        for connection in own:
+        for connection in thread_connections:
             with suppress(OperationalError, ImproperlyConfigured):  # If it comes back, `on_connect` covers it.
                 stack.push(begin(connection))
                 stack.callback(transaction.set_rollback, True, connection.alias)
@@ -79,7 +79,7 @@ class _AutocommitEmulation:
     def __call__(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
         if match := _SAVEPOINT.match(str(sql)):
             result = execute(sql, params, many, context)
-            self._follow(match["command"].upper(), match["name"])
+            self._track_savepoint(match["command"].upper(), match["name"])
             return result
         if self.savepoints:
             return execute(sql, params, many, context)
@@ -92,7 +92,7 @@ class _AutocommitEmulation:
         with transaction.atomic(connection.alias):
             return execute(sql, params, many, context)
 
-    def _follow(self, command: str, name: str) -> None:
+    def _track_savepoint(self, command: str, name: str) -> None:
         if command == "SAVEPOINT":
             self.savepoints.append(name)
         elif name in self.savepoints:  # Ending a savepoint also ends the later ones.
