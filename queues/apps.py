@@ -1,4 +1,4 @@
-"""App configuration."""
+"""The Django app of the queues. At start-up, it validates the settings, imports handlers and connects signals."""
 
 import django
 from celery.signals import beat_init
@@ -9,7 +9,7 @@ from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
 try:
-    import psycopg  # noqa: F401 - fails unless it finds an implementation of libpq
+    import psycopg  # noqa: F401 - this import also fails if psycopg cannot find libpq
 except ImportError as exc:
     raise ImproperlyConfigured(
         "Deadletters needs a working psycopg 3. Run `pip install 'psycopg[binary]'`, or install the system's libpq."
@@ -22,6 +22,7 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
+        # Importing `tasks` registers the Celery tasks, and importing `checks` registers the system checks.
         from queues import db, sql, tasks  # noqa: F401
         from queues.conf import conf
         from queues.setup import bootstrap, checks, definitions, fixtures, migrating  # noqa: F401

@@ -1,4 +1,8 @@
-"""The `QUEUES` setting. Each key is the upper-case name of a field of `QueueSettings`."""
+"""Read and validate the `QUEUES` setting. Call `conf()` to get the current values.
+
+Each key of `QUEUES` is the upper-case name of a field of `QueueSettings`. Some settings can differ by *source*, which
+is the table of the inbox, the outbox or the perspectives (see `queues.core.sources`).
+"""
 
 import os
 import re
@@ -43,13 +47,13 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
     "perspectives": "perspective",
     "recovery": "recovery",
 }
-"""The default name of the Celery queue for each role. A source's role is its short name."""
+"""The default name of the Celery queue for each *role*, which is a type of work: draining a source, or recovery."""
 
 DASHBOARD_STORE = "deadletters.store.Store"
 """The default DEAD_LETTER_STORE. It is a dotted path because `queues` must also work without the dashboard."""
 
 MIN_CONNECTIONS = 4
-"""The lowest MAX_CONNECTIONS, which leaves one connection for each purpose in `queues.workers.connections`."""
+"""The lowest MAX_CONNECTIONS: one connection each for the drain loop, short queries, periodic jobs and handlers."""
 
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
@@ -63,11 +67,16 @@ TRANSPORT_OPTIONS: Mapping[str, Mapping[str, type]] = {
     "kafka": {"servers": str, "topic": str, "client": Mapping},
     "kombu": {"url": str, "queue": str, "exchange": str, "routing_key": str},
 }
+"""The options that a route may give each transport, with the type of each option."""
 BROKER_SCHEMES = ("amqp", "amqps", "pyamqp", "redis", "rediss", "redis+socket", "sentinel", "memory")
 
 
 def _default_journal_dir() -> Path:
-    """Return a directory per user and database, so that projects on one host do not read each other's journals."""
+    """Return the default directory for crash journals, which record the messages that a worker is running.
+
+    The name depends on the system user and the database, so that projects on one host do not read each other's
+    journals.
+    """
     database = settings.DATABASES["default"]
     name = ":".join(str(database.get(key, "")) for key in ("HOST", "PORT", "NAME"))
     return get_temporary_directory() / f"deadletters-{os.getuid()}-{sha256(name.encode()).hexdigest()[:16]}"
@@ -75,12 +84,16 @@ def _default_journal_dir() -> Path:
 
 @dataclass(frozen=True, kw_only=True)
 class QueueSettings:
-    """Validated settings. Raises InvalidSetting for a value that cannot be used."""
+    """The validated values of the `QUEUES` setting, with their defaults.
+
+    Raises:
+        InvalidSetting: A value cannot be used.
+    """
 
     dead_letter_store: str | None = DASHBOARD_STORE
     """Dotted path of a `DeadLetterStore`. With None, failed messages stay in their queue."""
     service: str = "queues"
-    """The name under which this project's workers report."""
+    """The service name that this project's workers put in their heartbeats."""
     generation: str = UNVERSIONED
     """The name of the deployed build, such as a Git revision. All workers of a deployment must have the same one."""
     celery_queues: Mapping[str, str] = field(default_factory=dict)
@@ -114,9 +127,9 @@ class QueueSettings:
     max_connections: int = 15
     """Connections to the default database per worker process. The default allows an atomic `concurrency` of 10."""
     journal_dir: Path = field(default_factory=_default_journal_dir)
-    """A local directory for the crash journal. It should outlive the worker process."""
+    """A local directory for the files that record which messages a worker was running. It should survive a crash."""
     lease_seconds: float = 30
-    """How long a claim lasts unless it is renewed."""
+    """How long a worker's claim on a message lasts unless it is renewed."""
     renewal_seconds: float = 10
     """How often claims are renewed."""
     commit_batch_size: int = 50
@@ -124,7 +137,7 @@ class QueueSettings:
     drain_seconds: float = 10
     """How long a Celery task keeps claiming messages before it frees its process for other tasks."""
     poll_interval_seconds: float = 5
-    """The interval of the tick, which finds delayed messages, missed wake-ups and due periodic work."""
+    """How often Celery beat polls for delayed messages, missed wake-ups and due periodic jobs."""
     instance_timeout_seconds: float = 60
     """A worker without a heartbeat for this long is considered stopped."""
 
@@ -133,7 +146,7 @@ class QueueSettings:
     hold_outbox_types: tuple[str, ...] = ()
     """Outbox message types, or patterns, that block their stream when they are dead-lettered."""
     circuit_failures: int = 3
-    """Consecutive failures to reach a destination after which its circuit opens."""
+    """Consecutive failures to reach a destination after which its circuit breaker suspends publishing."""
     transport_timeout_seconds: float = 5
     """The timeout for connecting to a broker and for its confirmation."""
     transport_max_wait_seconds: float = 3 * 24 * 3600
@@ -151,7 +164,7 @@ class QueueSettings:
     mask_keys: tuple[str, ...] = ()
     """Field names whose values are masked, in addition to the built-in names such as "password"."""
     mask_exempt_keys: tuple[str, ...] = ()
-    """Field names that do not make a value secret. The value is still masked if it has the format of a secret."""
+    """Field names that should not cause masking. A value that has the format of a secret is still masked."""
     mask_patterns: tuple[str, ...] = ()
     """Regular expressions whose matches are masked in error texts and string values."""
 
@@ -160,7 +173,7 @@ class QueueSettings:
     delivery_log_months_ahead: int = 3
     """Monthly partitions to create in advance."""
     delivery_log_retention_days: int | None = 90
-    """Partitions that ended longer ago are dropped. None keeps them."""
+    """Days to keep a monthly partition of the delivery log after its month ends. None keeps it for ever."""
 
     def __post_init__(self) -> None:
         if not self.generation or not isinstance(self.generation, str):
@@ -190,10 +203,11 @@ class QueueSettings:
         _check_integer("DELIVERY_LOG_MONTHS_AHEAD", self.delivery_log_months_ahead, 0, 120)
         for name in ("delivery_log_retention_days", "deduplication_days"):
             if getattr(self, name) is not None:
-                _check_integer(name.upper(), getattr(self, name), 1, 36_525)
+                _check_integer(name.upper(), getattr(self, name), 1, 36_525)  # 100 years
 
     def _check_source_settings(self, source: str) -> None:
-        """Validate the settings that can differ by source."""
+        """Validate one source's values of the settings that can differ by source."""
+        # The upper bound below, 2**31 - 1, is the largest value of a PostgreSQL integer.
         floor = self._get_for_source("min_attempts_override", source)
         ceiling = self._get_for_source("max_attempts_override", source)
         for name, value in (("MIN_ATTEMPTS_OVERRIDE", floor), ("MAX_ATTEMPTS_OVERRIDE", ceiling)):
@@ -209,6 +223,11 @@ class QueueSettings:
             raise InvalidSetting("DELIVERY_LOG", self.log_mode(source), f"one of {', '.join(LOG_MODES)}")
 
     def _get_for_source(self, name: str, source: str) -> Any:
+        """Return the value of the setting `name` for one source.
+
+        The setting is either one value for all sources, or a mapping such as `{"inbox": 5}`. A source that the mapping
+        omits gets the setting's default.
+        """
         value = getattr(self, name)
         if not isinstance(value, Mapping):
             return value
@@ -225,7 +244,17 @@ class QueueSettings:
         max_attempts: int | None = None,
         max_delays: int | None = None,
     ) -> RetryLimits:
-        """Return a message's limits. Those stored on its row override its handler's, which override the source's."""
+        """Return the limits on attempts and delays that apply to a message.
+
+        The message's own limits take precedence over the handler's, and the handler's over the MAX_ATTEMPTS and
+        MAX_DELAYS settings. The result is then kept within the bounds of the *_OVERRIDE settings.
+
+        Args:
+            source: The table that holds the message.
+            handler: The message's handler, if it has one.
+            max_attempts: The limit stored on the message's row. None means not set, and -1 means no limit.
+            max_delays: The same for delays.
+        """
         limits = RetryLimits(
             max_attempts=self._get_for_source("max_attempts", source),
             max_delays=self._get_for_source("max_delays", source),
@@ -246,7 +275,7 @@ class QueueSettings:
         return list(dict.fromkeys(map(self.get_celery_queue, DEFAULT_CELERY_QUEUES)))
 
     def holds_outbox_stream(self, message_type: str) -> bool:
-        """Return True if the letter of an outbox message blocks its stream."""
+        """Return True if dead-lettering an outbox message of this type blocks the later messages of its stream."""
         return any(fnmatchcase(message_type, pattern) for pattern in self.hold_outbox_types)
 
     def log_mode(self, source: str) -> str:
@@ -266,7 +295,10 @@ class QueueSettings:
 
 
 def parse_route(route: object) -> tuple[object, Mapping[str, Any]]:
-    """Return the transport name and the options of a value in ROUTES."""
+    """Return the transport name and the options of a route, which is a value in the ROUTES setting.
+
+    A route is either a name, such as "inbox", or a mapping, such as `{"transport": "kombu", "queue": "orders"}`.
+    """
     if not isinstance(route, Mapping):
         return route, {}
     return route.get("transport"), {name: value for name, value in route.items() if name != "transport"}
@@ -287,6 +319,7 @@ def _check_routes(routes: object) -> None:
 
 
 def _check_route_options(destination: str, transport: str, options: Mapping[str, Any]) -> None:
+    """Raise `InvalidSetting` for an unknown or invalid option of a route. Only `routing_key` may be empty."""
     allowed = TRANSPORT_OPTIONS[transport]
     for name, value in options.items():
         has_valid_type = name in allowed and isinstance(value, allowed[name])
@@ -318,6 +351,7 @@ def _check_celery_queues(names: object) -> None:
 
 
 def _check_masking(keys: Any, exempt_keys: Any, patterns: object) -> None:
+    """Validate the settings MASK_KEYS, MASK_EXEMPT_KEYS and MASK_PATTERNS."""
     for setting, names in (("MASK_KEYS", keys), ("MASK_EXEMPT_KEYS", exempt_keys)):
         if not isinstance(names, list | tuple) or not all(
             isinstance(name, str) and normalize_key(name) and "*" not in name for name in names
@@ -358,7 +392,10 @@ def conf() -> QueueSettings:
 
 @cache
 def dead_letter_store() -> DeadLetterStore | None:
-    """Return an instance of DEAD_LETTER_STORE, or None. The default needs the `deadletters` app."""
+    """Return an instance of the class that the DEAD_LETTER_STORE setting names.
+
+    Return None if the setting is empty, or if it names the dashboard's store but `deadletters` is not installed.
+    """
     path = conf().dead_letter_store
     if not path or (path == DASHBOARD_STORE and not apps.is_installed("deadletters")):
         return None

@@ -1,4 +1,8 @@
-"""Connect to the default database, and run SQL that the ORM cannot express."""
+"""Helpers for raw SQL on the default database, and for setting up connections to it.
+
+`execute` and the `fetch_*` functions run SQL that the ORM cannot express. The functions from `create_connection` on
+give connections a connect timeout and TCP keepalives, so that each side notices when the other has vanished.
+"""
 
 from collections import namedtuple
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,16 +21,19 @@ Params = Sequence[Any] | Mapping[str, Any] | None
 Row = Any
 """A named tuple whose fields are the columns of a query."""
 
+# Takes an array of setting names and an array of values, and sets them for the session. `pg_settings.source` says where
+# the current value came from, so the WHERE clause skips settings that were chosen for this database, role or client.
 _SET_KEEPALIVES = """
 SELECT set_config(name, value, false)
   FROM unnest(%s::text[], %s::text[]) AS wanted (name, value) JOIN pg_settings USING (name)
  WHERE source NOT IN ('database', 'user', 'database user', 'client', 'session')
 """
 _prepared_sessions: WeakSet[Any] = WeakSet()
+"""The psycopg connections that `on_connection_created` has already configured."""
 
 
 def require_postgresql() -> None:
-    """Raise ImproperlyConfigured if the default database is of another kind, as it may be in a project's tests."""
+    """Raise `ImproperlyConfigured` unless the default database is PostgreSQL. A project's tests may use SQLite."""
     if connection.vendor != "postgresql":
         raise ImproperlyConfigured(
             f"The queues need PostgreSQL, but the default database is {connection.display_name}. Use PostgreSQL in "
@@ -86,7 +93,18 @@ def fetch_value(sql: str, params: Params = None) -> Any:
 
 
 def fetch_distinct(table: str, expression: str, *, where: str, limit: int, **params: Any) -> list[Any]:
-    """Return the first distinct values of an indexed expression, with one index lookup each. The SQL is trusted."""
+    """Return the smallest distinct values of an indexed expression, in ascending order.
+
+    This is a skip scan: it makes one index lookup for each value, whereas SELECT DISTINCT would read every row.
+    `table`, `expression` and `where` are inserted into the SQL unescaped, so they must never contain user input.
+
+    Args:
+        table: The table to read.
+        expression: A column or an expression that has an index.
+        where: An SQL condition on the rows, which may have placeholders such as `%(name)s`.
+        limit: The maximum number of values.
+        params: The values of those placeholders.
+    """
     sql = f"""
         WITH RECURSIVE scan (value) AS (
             (SELECT {expression} FROM {table} WHERE {where} ORDER BY 1 LIMIT 1)
@@ -100,7 +118,7 @@ def fetch_distinct(table: str, expression: str, *, where: str, limit: int, **par
 
 
 def set_lock_timeout(seconds: float) -> None:
-    """Limit each wait for a lock, until the transaction ends."""
+    """Set PostgreSQL's `lock_timeout`, the longest wait for any one lock, for the rest of the transaction."""
     execute("SELECT set_config('lock_timeout', %s, true)", [f"{seconds}s"])
 
 
@@ -110,22 +128,26 @@ def uuid_array(ids: Iterable[UUID]) -> str:
 
 
 def create_connection() -> Any:
-    """Return a new, unopened connection to the default database, with the limits that its OPTIONS do not set."""
+    """Return a new, unopened connection to the default database, with default timeouts and TCP keepalives added."""
     new_connection = connections.create_connection(DEFAULT_DB_ALIAS).copy()
     new_connection.settings_dict["OPTIONS"].update(get_missing_options(new_connection.settings_dict))
     return new_connection
 
 
 def get_missing_options(database: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the default limits that an entry of DATABASES does not set."""
+    """Return the default connection options, such as timeouts and TCP keepalives, that a database does not set itself.
+
+    `database` is an entry of Django's DATABASES setting.
+    """
     defaults = get_database_options(str(database["HOST"] or database["OPTIONS"].get("host", "")))
     return {name: value for name, value in defaults.items() if name not in database["OPTIONS"]}
 
 
 def use_unpooled_connection() -> Any:
-    """Replace the current thread's default connection with a new, unopened one, and return it.
+    """Replace the current thread's default connection with a new, unopened one that bypasses the pool, and return it.
 
-    It never waits for the pool, and once it is closed, a forked process has nothing to inherit.
+    The thread then never waits for a free connection in the pool. Closing the connection really closes its socket, so
+    a process that is forked later inherits no open connection.
     """
     unpooled = create_connection()
     connections[DEFAULT_DB_ALIAS] = unpooled
@@ -134,10 +156,14 @@ def use_unpooled_connection() -> Any:
 
 
 def set_server_keepalives(session: Any, options: Mapping[str, Any]) -> None:
-    """Give the server's end of a psycopg connection the keepalives in `options`, so that a vanished client's locks end.
+    """Make the PostgreSQL server use TCP keepalives on a connection, so that it frees the locks of a vanished client.
 
-    Values that were set for the database, the role or the session are kept. Startup options would save this query, but
-    PgBouncer refuses them.
+    Values that are already configured for the database, the role or the session are kept. The values are set with a
+    query, because PgBouncer refuses them as startup options.
+
+    Args:
+        session: An open psycopg connection.
+        options: The client's libpq options. The server gets the same keepalive values.
     """
     # libpq's option "keepalives_idle" is called "tcp_keepalives_idle" on the server. "tcp_user_timeout" keeps its name.
     settings = {"tcp_" + name.removeprefix("tcp_"): str(options[name]) for name in KEEPALIVES if name in options}
@@ -150,7 +176,11 @@ def set_server_keepalives(session: Any, options: Mapping[str, Any]) -> None:
 
 
 def on_connection_created(connection: Any, **_: Any) -> None:
-    """Prepare each session once. Django also sends this signal whenever it takes a connection from its pool."""
+    """Set the server's TCP keepalives on a new connection to the default database.
+
+    Django also sends `connection_created` whenever it takes a connection from its pool, so connections that are
+    already configured are skipped.
+    """
     is_default = connection.alias == DEFAULT_DB_ALIAS and connection.vendor == "postgresql"
     if is_default and connection.connection not in _prepared_sessions:
         set_server_keepalives(connection.connection, connection.settings_dict["OPTIONS"])

@@ -1,7 +1,8 @@
-"""Database support for `@on_dead_letter` hooks.
+"""Database support for hooks, the functions that are registered with `@on_dead_letter`.
 
-When a message of a subscribed type is dead-lettered, the same transaction adds a hook message to the inbox.
-A drainer then calls the hook like any other handler.
+`subscribe` stores which message types have a hook. When a message of such a type is dead-lettered, the same transaction
+adds a *hook message* to the inbox, which describes the dead letter. A drainer handles that message like any other:
+`parse_dead_letter` converts it to a `DeadLetter`, which is passed to the hook.
 """
 
 from dataclasses import replace
@@ -18,14 +19,17 @@ from queues.workers import wakeups
 
 
 def parse_dead_letter(message: Message) -> DeadLetter:
-    """Convert a hook message to the argument of its hook.
+    """Build the `DeadLetter` that a hook receives, from the inbox message that triggers the hook.
+
+    The dead-letter store adds the letter's current payload, its subjects and whether a recovery is scheduled. Secrets
+    from the payload are masked in the error text.
 
     Raises:
         PayloadUnreadable: The message does not describe a dead letter.
     """
 
     def get_body(_dead_letter_id: UUID) -> StoredBody:
-        if body is None:
+        if body is None:  # `body` is assigned below, before the hook can call this function.
             raise DeadLetterPurged
         return body
 
@@ -44,13 +48,19 @@ def parse_dead_letter(message: Message) -> DeadLetter:
 
 
 def wake() -> None:
-    """Request an inbox drain after dead-lettering. Hooks registered only in other processes wait for the next poll."""
+    """Wake an inbox drainer after dead-lettering, so that it handles any new hook messages.
+
+    Nothing is sent if this process has no hooks. A hook that only another process has then runs after the next poll.
+    """
     if registry.hooked_types():
         wakeups.wake(INBOX)
 
 
 def subscribe() -> None:
-    """Create the missing subscriptions of the registered hooks. Existing subscriptions are never deleted."""
+    """Store a `DeadLetterSubscription` for each message type that has a hook in this process, if it is missing.
+
+    Dead-lettering creates hook messages only for subscribed types. This function never deletes a subscription.
+    """
     message_types = set(registry.hooked_types())
     existing = DeadLetterSubscription.objects.filter(message_type__in=message_types)
     missing = message_types - set(existing.values_list("message_type", flat=True))

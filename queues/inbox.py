@@ -1,4 +1,4 @@
-"""Send messages to the inbox, from which drainers pass them to handlers."""
+"""Send messages to the inbox, and cancel them. The inbox is the queue for this project's own handlers."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -29,7 +29,8 @@ from queues.workers import wakeups
 log = get_logger(__name__)
 
 MAX_REQUEST_ID_LENGTH = 500
-# Inheriting stops short of the limits of a receiving inbox and of AMQP, because transports add headers too.
+# A message inherits request IDs (see `_add_request_ids`) only while its headers stay within these two limits. They are
+# lower than the limits of a receiving inbox and of AMQP, to leave room for the headers that a transport adds.
 MAX_HEADERS_WITH_IDS = MAX_HEADERS - 10
 MAX_HEADER_BYTES_WITH_IDS = 64_000
 
@@ -64,15 +65,17 @@ def send(
     max_attempts: int | None = None,
     max_delays: int | None = None,
 ) -> Receipt:
-    """Store a message in the inbox, in the current transaction if there is one, and wake a drainer on commit.
+    """Queue a message in the inbox, for the handler of its type.
 
+    The message is stored in the current transaction, if there is one, so the handler runs only if that commits.
     With the DEBUG setting, a warning is logged if the type has no handler. The message is stored anyway.
 
     Args:
         message_type: The type that a handler is registered for, up to 500 characters.
         payload: A JSON value of up to MAX_PAYLOAD_BYTES. The handler receives an equal value, although the order of
             dictionary keys may differ. Other objects are converted by the JSON_ENCODER setting; see `PayloadEncoder`.
-        headers: Up to 100 string headers. In a handler, the request IDs of its own message are added.
+        headers: Up to 100 string headers. When a handler calls `send`, the new message also inherits request IDs, such
+            as the header "correlation-id", from the message that is being handled.
         stream: A name or UUID. Messages in the same stream are handled in order, one at a time.
         delay: The time to wait before the first attempt. The message keeps its place in its stream, so later messages
             of that stream wait at least as long.
@@ -80,8 +83,16 @@ def send(
         max_attempts: Overrides the handler's limit on failed attempts. -1 means unlimited.
         max_delays: Overrides the handler's limit on raising `Delay`. -1 means unlimited.
 
+    Returns:
+        A `Receipt` with the message's ID. Its `is_new` is False if `message_id` was a duplicate.
+
     Raises:
         InvalidMessage: An argument is invalid. For the payload, the error names the offending field.
+
+    Example:
+        with transaction.atomic():
+            order = Order.objects.create(status="new")
+            send("payments.ChargeCard", {"order_id": order.pk})
     """
     message = NewMessage(
         type=message_type,
@@ -97,15 +108,30 @@ def send(
 
 
 async def asend(message_type: str, payload: Any, **options: Unpack[SendOptions]) -> Receipt:
-    """Asynchronous version of `send`. Inside an atomic handler, it joins the handler's transaction."""
+    """Queue a message in the inbox from async code. The arguments, result and errors are those of `send`.
+
+    Inside an atomic handler, the message is stored in the handler's transaction.
+
+    Example:
+        receipt = await asend("payments.ChargeCard", {"order_id": 1042})
+    """
     return await sync_to_async(send)(message_type, payload, **options)
 
 
 def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
-    """Store several messages with one INSERT, and return their receipts in the same order.
+    """Queue several messages in the inbox with one INSERT, in the current transaction if there is one.
+
+    Args:
+        messages: The messages. The attributes of `NewMessage` correspond to the arguments of `send`.
+
+    Returns:
+        One `Receipt` for each message, in the same order.
 
     Raises:
-        InvalidMessage: One of the messages is invalid. None is stored.
+        InvalidMessage: One of the messages is invalid. In that case, no message is stored.
+
+    Example:
+        send_many([NewMessage(type="orders.Ship", payload={"order_id": pk}) for pk in order_ids])
     """
     rows = [build_row(message) for message in messages]
     inserted_ids = insert(rows)
@@ -121,7 +147,7 @@ def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
 
 
 def _warn_about_missing_handlers(message_types: set[str]) -> None:
-    """Log each type that neither this process nor a live worker handles, with the most similar handled type."""
+    """Log a warning for each message type without a handler here or on a live worker. Suggest a similar type."""
     handled_types = set(registry.types())
     if message_types <= handled_types:
         return
@@ -154,6 +180,10 @@ def cancel(message_id: UUID | str | Receipt) -> bool:
         InvalidMessage: The argument is not a message ID.
         django.db.OperationalError: The transaction uses REPEATABLE READ or SERIALIZABLE, and the message has changed
             since its snapshot. Retry the transaction, as after any serialization failure.
+
+    Example:
+        receipt = send("orders.RemindToPay", {"order_id": 1042}, delay=timedelta(days=7))
+        is_cancelled = cancel(receipt.message_id)  # Later, when the customer has paid.
     """
     if isinstance(message_id, Receipt):
         message_id = message_id.message_id
@@ -167,7 +197,9 @@ def cancel(message_id: UUID | str | Receipt) -> bool:
 
 
 def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
-    """Validate and encode a message. With `keep_bytes`, the serialized payload is stored byte for byte.
+    """Validate a message and convert it to the column values of its row. Nothing is stored yet.
+
+    With `keep_bytes`, the row also has the payload's exact JSON bytes, because jsonb does not keep the order of keys.
 
     Raises:
         InvalidMessage: The message cannot be stored.
@@ -198,7 +230,12 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
 
 
 def _add_request_ids(own_headers: dict[str, str]) -> dict[str, str]:
-    """Add the request IDs of the message that is being handled, unless they are already set, secret or do not fit."""
+    """Return a new message's headers, plus the request IDs of the message that is being handled, if there is one.
+
+    Request IDs are headers such as "correlation-id". Passing them on lets one search find all the dead letters of a
+    request. An ID is skipped if the new message already has that header, if the value would be masked as a secret, or
+    if it exceeds a size limit.
+    """
     headers = own_headers
     parent_headers = calling.current_headers.get() or {}
     for name, value in parent_headers.items():

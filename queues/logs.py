@@ -1,4 +1,8 @@
-"""Loggers that mask what they log. Errors, including PostgreSQL's, often quote the message that caused them."""
+"""Loggers that mask secrets, and that cannot make their caller fail.
+
+Masking is needed because errors, including PostgreSQL's, often quote the payload that caused them. `get_logger` returns
+a logger that passes each event through `mask_event` and then to `_Output`, which writes it inside `own_logging`.
+"""
 
 import logging
 from collections.abc import Callable, Iterator
@@ -14,14 +18,14 @@ from deadletters.common.log_records import is_own_logging
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_VALUE_LENGTH = 2_000
-"""Characters that are logged of a value. The event and its traceback are not truncated."""
+"""Longer string values are truncated to this many characters. The event name and the traceback are never truncated."""
 
 
 def get_logger(name: str) -> Any:
     """Return a structlog logger that masks each event before the project's own processors receive it.
 
-    An exception is passed on as text, under the key "exception". A renderer that received the exception itself could
-    print its local variables.
+    An exception is passed on as masked text, under the key "exception". A renderer that received the exception object
+    could print the local variables of its frames, which are not masked.
     """
     processors: list[Any] = [structlog.processors.format_exc_info, mask_event, _disable_exc_info]
     return structlog.wrap_logger(_Output(name), processors, structlog.stdlib.BoundLogger)
@@ -29,7 +33,11 @@ def get_logger(name: str) -> Any:
 
 @contextmanager
 def own_logging() -> Iterator[None]:
-    """Ignore the errors of log handlers and monitors, and keep the block's records from making dead letters."""
+    """Wrap a block in which Deadletters itself logs, so that the logging cannot affect the message being handled.
+
+    Exceptions from the block, such as those of a broken log handler or error monitor, are suppressed. Records logged in
+    the block do not count as errors of the running handler or task, so they cannot create a dead letter.
+    """
     token = is_own_logging.set(True)
     try:
         with suppress(Exception, SystemExit), _protect_transaction():
@@ -39,7 +47,10 @@ def own_logging() -> Iterator[None]:
 
 
 def _protect_transaction() -> AbstractContextManager[None]:
-    """Return a savepoint if a log handler that writes to the database could abort the caller's transaction."""
+    """Return a savepoint if the caller is in a usable PostgreSQL transaction, and otherwise a no-op context manager.
+
+    A log handler may write to the database. Without the savepoint, its failed query would abort the transaction.
+    """
     if not connection.in_atomic_block or connection.needs_rollback or connection.vendor != "postgresql":
         return nullcontext()
     is_usable = connection.connection and connection.connection.info.transaction_status == TransactionStatus.INTRANS
@@ -47,7 +58,10 @@ def _protect_transaction() -> AbstractContextManager[None]:
 
 
 class _Output:
-    """Passes events to structlog if the project has configured it. Otherwise structlog would bypass `logging`."""
+    """The destination of masked log events: structlog if the project has configured it, and otherwise `logging`.
+
+    Unconfigured, structlog prints to standard output and would bypass the project's LOGGING setting.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -66,14 +80,14 @@ class _Output:
             values.pop("exc_info", None)
             trace = f"\n{values.pop('exception')}" if "exception" in values else ""
             details = "".join(f" {key}={value!r}" for key, value in values.items()) + trace
-            # Monitors group records by their template, so the event belongs in it.
+            # Error monitors group records by their format string, so the event name goes there and the values do not.
             template = event.replace("%", "%%") + "%s"
             log_method = getattr(logging.getLogger(self.name), method)
             log_method(template, details, exc_info=False)
 
 
 def mask_event(_logger: Any, _method: str, event: Any) -> Any:
-    """Mask the texts of an event. This is a structlog processor, and belongs after `format_exc_info`."""
+    """Mask secrets in the string values of a log event. Put this structlog processor after `format_exc_info`."""
     for key, value in event.items():
         if isinstance(value, str):
             if key in ("event", "exception"):
@@ -84,4 +98,5 @@ def mask_event(_logger: Any, _method: str, event: Any) -> Any:
 
 
 def _disable_exc_info(_logger: Any, method: str, event: Any) -> Any:
+    """Stop `log.exception()` from attaching the unmasked exception again. The event already has its masked text."""
     return {**event, "exc_info": False} if method == "exception" else event

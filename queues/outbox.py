@@ -1,4 +1,8 @@
-"""The transactional outbox: messages for other services, published after the caller's transaction commits."""
+"""The transactional outbox: messages for other services, published after the caller's transaction commits.
+
+Application code calls `publish`, which only stores the message. A drainer later calls `deliver`, which hands the
+message to a *transport*, the adapter for one type of broker (see `queues.transports`).
+"""
 
 from collections.abc import Mapping
 from datetime import timedelta
@@ -39,17 +43,32 @@ def publish(
     max_attempts: int | None = None,
     max_delays: int | None = None,
 ) -> Receipt:
-    """Store a message in the outbox, in the current transaction if there is one.
+    """Queue a message in the outbox, to be published to another service.
 
-    A drainer publishes it through the transport that the ROUTES setting assigns to `destination`. The published body
-    is the payload as compact UTF-8 JSON, with dictionary keys in their original order.
+    The message is stored in the current transaction, if there is one, so it is published only if that commits. The
+    published body is the payload as compact UTF-8 JSON, with dictionary keys in their original order.
 
-    The other arguments are those of `send`, except that `message_id` is deduplicated only against messages that are
-    still in the outbox. After that, detecting duplicates is up to the receiver. Each destination needs its own id.
+    Args:
+        message_type: The type by which the receiver recognises the message, up to 500 characters.
+        payload: A JSON value of up to MAX_PAYLOAD_BYTES. Other objects are converted by the JSON_ENCODER setting.
+        destination: A name that the ROUTES setting maps to a transport. By default, also the queue or topic name.
+        headers: Up to 100 string headers. Request IDs are inherited as in `send`.
+        stream: A name or UUID. Messages in the same stream are published in order.
+        delay: The time to wait before the first attempt.
+        message_id: An idempotency key. A repeated ID is ignored only while the first message is still in the outbox.
+            After that, detecting duplicates is up to the receiver. Use a different ID for each destination.
+        max_attempts: Overrides the MAX_ATTEMPTS setting for this message. -1 means unlimited.
+        max_delays: Overrides the MAX_DELAYS setting for this message. -1 means unlimited.
+
+    Returns:
+        A `Receipt` with the message's ID. Its `is_new` is False if `message_id` was a duplicate.
 
     Raises:
         InvalidMessage: An argument is invalid. For the payload, the error names the offending field. Also raised if
-            the outbox has a message with this id for another destination.
+            the outbox has a message with this ID for another destination.
+
+    Example:
+        publish("orders.Paid", {"order_id": 1042}, destination="warehouse.orders")
     """
     if not is_storable_text(destination) or not 1 <= len(destination) <= MAX_NAME_LENGTH:
         raise InvalidMessage(f"the destination must be text of 1 to {MAX_NAME_LENGTH} characters")
@@ -71,12 +90,21 @@ def publish(
 
 
 async def apublish(message_type: str, payload: Any, *, destination: str, **options: Unpack[SendOptions]) -> Receipt:
-    """Asynchronous version of `publish`. Inside an atomic handler, it joins the handler's transaction."""
+    """Queue a message in the outbox from async code. The arguments, result and errors are those of `publish`.
+
+    Inside an atomic handler, the message is stored in the handler's transaction.
+
+    Example:
+        receipt = await apublish("orders.Paid", {"order_id": 1042}, destination="warehouse.orders")
+    """
     return await sync_to_async(publish)(message_type, payload, destination=destination, **options)
 
 
 def is_atomic(destination: str | None) -> bool:
-    """Return True if `deliver` must run in the transaction that deletes the outbox row."""
+    """Return True if the destination's transport must run in the transaction that deletes the outbox row.
+
+    For example, the inbox transport writes to the same database. A destination without a route gives False.
+    """
     try:
         return get_transport(destination).atomic
     except (NoRoute, NotReady):

@@ -46,7 +46,9 @@ UNTYPED = "broker.untyped"
 def receive(
     queue: str, *, url: str | None = None, stop: threading.Event, until_empty: bool = False, declare: bool = False
 ) -> Counter[str]:
-    """Consume a queue, reconnecting with backoff while the broker or the database is unavailable.
+    """Move messages from a broker queue to the inbox, until `stop` is set.
+
+    While the broker or the database is unavailable, this function waits and reconnects with exponential backoff.
 
     Args:
         queue: The name of the broker queue.
@@ -56,7 +58,8 @@ def receive(
         declare: Create the queue if it does not exist.
 
     Returns:
-        Message counts under the keys "stored", "seen_before" and "unreadable".
+        The number of messages that were "stored" in the inbox, skipped as duplicates ("seen_before"), or
+        dead-lettered because they are invalid ("unreadable").
 
     Raises:
         DestinationMissing: The queue does not exist.
@@ -89,6 +92,7 @@ def receive(
 
 
 def _is_outage(exc: Exception) -> bool:
+    """Return True if the broker or the database is unavailable. A read-only standby counts as unavailable."""
     return (
         isinstance(exc, OSError | OperationalError | InterfaceError)
         or isinstance(exc.__cause__, ReadOnlySqlTransaction)
@@ -97,6 +101,7 @@ def _is_outage(exc: Exception) -> bool:
 
 
 def _get_backoff_seconds(failures: int) -> float:
+    """Return the wait before reconnecting. It starts at up to a second, and grows to a tenth of BACKOFF_MAX_SECONDS."""
     return backoff(
         failures,
         base=timedelta(seconds=1),
@@ -107,7 +112,11 @@ def _get_backoff_seconds(failures: int) -> float:
 
 
 def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
-    """Store valid messages in the inbox and dead-letter the rest. Return counts as `receive` does."""
+    """Store the valid messages of a batch in the inbox, and dead-letter the invalid ones.
+
+    Returns:
+        The number of messages under the keys "stored", "seen_before" (duplicates) and "unreadable" (invalid).
+    """
     rows, rejected = [], []
     for message in batch:
         try:
@@ -131,17 +140,19 @@ def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
 
 
 def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
+    """Describe an invalid broker message for the dead-letter store. `reason` says why it is invalid."""
     metadata: dict[str, object] = {"headers": message.get_truncated_headers()}
     declared = {"content_type": message.content_type, "content_encoding": message.content_encoding}
     properties = {name: excerpt(value, MAX_NAME_LENGTH) for name, value in declared.items() if value}
     if properties:
-        metadata["properties"] = properties  # They select the decoder that displays the body.
+        metadata["properties"] = properties  # The dashboard uses these to choose a decoder for the body.
     if stream := message.get_stream():
         metadata["stream"] = stream
     return RejectedMessage(
         # Never derive the id from the content: two messages with equal content are still two messages.
         message_id=message.get_id() or uuid7(),
-        message_type=excerpt(message.get_type() or UNTYPED, MAX_NAME_LENGTH - 100),  # Leave room for the marker.
+        # `excerpt` appends a note when it truncates, so leave 100 characters for that.
+        message_type=excerpt(message.get_type() or UNTYPED, MAX_NAME_LENGTH - 100),
         queue=queue,
         stream_id=stream_uuid(stream),
         body=message.body,
@@ -155,9 +166,9 @@ def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessag
 
 @transaction.atomic
 def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
-    """Dead-letter the messages whose ids are new, and return their number.
+    """Dead-letter invalid broker messages, and return how many were stored. IDs that were seen before are skipped.
 
-    Without a dead-letter store they go to the inbox unparsed, so that they are not lost.
+    If the project has no dead-letter store, the messages go to the inbox unparsed, so that they are not lost.
     """
     new_ids = messages.record_ids([message.message_id for message in rejected])
     new_by_id = {message.message_id: message for message in rejected if message.message_id in new_ids}

@@ -11,7 +11,8 @@ APP_LABELS = ("queues", "deadletters")
 class DefaultDatabaseRouter:
     """Keeps the queues and dead letters on the default database, and leaves other models to the next router.
 
-    Their queries share transactions and locks with SQL functions, which always run on the default connection.
+    The ORM queries of these two apps share transactions and locks with raw SQL, which always runs on the default
+    connection.
     """
 
     def db_for_read(self, model: type[Model], **_: Any) -> str | None:
@@ -20,5 +21,6 @@ class DefaultDatabaseRouter:
     db_for_write = db_for_read
 
     def allow_migrate(self, db: str, app_label: str, **_: Any) -> bool | None:
-        # Never True: a later router may choose among the schemas of the default database, as django-tenants does.
+        # On the default database, return None rather than True. True would overrule a later router that chooses among
+        # the schemas of that database, as django-tenants does.
         return False if app_label in APP_LABELS and db != DEFAULT_DB_ALIAS else None

@@ -1,6 +1,8 @@
-"""A backend for `django.tasks`. Each task is an inbox handler of the payload `{"args": [...], "kwargs": {...}}`.
+"""A backend for Django 6's `django.tasks`, which runs tasks through the inbox.
 
-This module needs Django 6.
+`QueuesBackend.enqueue` sends an inbox message whose type is the task's dotted path and whose payload is
+`{"args": [...], "kwargs": {...}}`. For each task, `register` adds a `TaskRunner` as the handler of that type. A task is
+registered when its module is imported, so `discover` imports the task modules while Django starts.
 """
 
 from __future__ import annotations  # Django's classes are generic only for type checkers.
@@ -39,13 +41,16 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 DEFAULT_OPTIONS = {"max_attempts": 1, "atomic": False, "time_limit": None, "concurrency": 1}
-"""Tasks that were written for another backend expect one attempt, in autocommit mode."""
+"""These differ from the defaults of `handles`: tasks written for other backends expect one attempt, in autocommit."""
 IMPORT_HINT = 'Move the task to the tasks.py of an app, or add its module to OPTIONS["MODULES"] in TASKS.'
 
 
 @dataclass(frozen=True, kw_only=True)
 class QueuesTask(Task):  # type: ignore[type-arg]
-    """A task with the options of `handles`. Since Django 6.1, `@task` accepts them. The defaults are the backend's."""
+    """A Django task that also has some of the options of `queues.handles`.
+
+    Since Django 6.1, `@task` accepts these options. For an option that is `UNSET`, the backend's OPTIONS apply.
+    """
 
     max_attempts: Limit = UNSET
     atomic: bool | Unset = UNSET
@@ -54,7 +59,11 @@ class QueuesTask(Task):  # type: ignore[type-arg]
 
 
 class QueuesBackend(BaseTaskBackend):
-    """Stores tasks in the inbox, in the current transaction. Raises InvalidSetting for invalid OPTIONS."""
+    """A `django.tasks` backend that stores each enqueued task as an inbox message, in the current transaction.
+
+    Raises:
+        InvalidSetting: The backend's OPTIONS in the TASKS setting are invalid.
+    """
 
     task_class = QueuesTask
     supports_defer = True
@@ -71,14 +80,18 @@ class QueuesBackend(BaseTaskBackend):
         if not isinstance(self.modules, list | tuple):
             raise InvalidSetting("MODULES", self.modules, "a list of module names")
         self.defaults = {name: self.options.get(name.upper(), value) for name, value in DEFAULT_OPTIONS.items()}
-        _build_handler(alias, print, **self.defaults)  # Validates the values.
+        _build_handler(alias, print, **self.defaults)  # Only validates the options. `print` is a dummy handler.
 
     def validate_task(self, task: Task[..., Any]) -> None:
-        """Django calls this for each definition of a task, which is the only chance to learn about it."""
+        """Validate a task, and register its inbox handler.
+
+        Django calls this method whenever a task is defined, and gives a backend no other way to learn about tasks.
+        """
         super().validate_task(task)
         register(task)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        """Store a call of the task in the inbox. The result's `id` is the ID of the message."""
         self.validate_task(task)
         now = timezone.now()
         result = _build_result(task, "", args, kwargs, enqueued_at=now)  # Applies Django's rules for arguments.
@@ -95,11 +108,13 @@ class QueuesBackend(BaseTaskBackend):
         if runner.is_late:
             log.warning("task_not_imported_by_workers", task=task.module_path, hint=IMPORT_HINT)
         _update(result, id=str(receipt.message_id))
-        # send_robust() would hide a database error, and the transaction of the caller would roll back silently.
+        # Not send_robust(): it would hide a receiver's database error, and the caller's transaction would then roll
+        # back silently.
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
+        """Run the backend's system checks, which include a warning for each task that workers may never import."""
         if not apps.is_installed("queues"):
             return [checks.Error('The task backend needs "queues" in INSTALLED_APPS.', id="queues.E006")]
         messages: list[checks.CheckMessage] = []
@@ -118,7 +133,14 @@ class QueuesBackend(BaseTaskBackend):
 
 
 class TaskRunner:
-    """The handler of one task on one backend. `is_late` means that the task was defined after Django had started."""
+    """The inbox handler that runs one Django task with the options of one backend, and sends Django's task signals.
+
+    Attributes:
+        is_late: The task was defined after Django had started, for example in a module that only views import.
+            Workers may never import such a module, and would then have no handler for the task.
+        backend_settings: The TASKS setting at the time of registration, to notice when a test overrides it.
+        parameters: The names of the task's positional parameters, such as "order_id, currency".
+    """
 
     def __init__(self, task: Task[..., Any], backend: QueuesBackend, *, is_late: bool) -> None:
         update_wrapper(self, task.func, updated=())
@@ -145,7 +167,8 @@ class TaskRunner:
             with suppress(InvalidTask):  # The queue name may have been removed from the settings since.
                 task = task.using(backend=self.alias, queue_name=queue_name, priority=0)
         result = _build_result(task, str(message.id), args, kwargs, enqueued_at=message.meta.sent_at)
-        # Django counts attempts by their workers. Those of earlier attempts are only in the delivery log.
+        # `TaskResult.attempts` is the length of `worker_ids`. The message does not store the workers of earlier
+        # attempts, so placeholders stand in for them.
         worker_ids = ["unknown"] * (message.meta.attempts - 1) + [str(get_instance_id())]
         _update(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
         signals.task_started.send_robust(self.sender, task_result=result)
@@ -169,13 +192,17 @@ class TaskRunner:
         return value
 
     def finish(self, result: TaskResult[..., Any], status: TaskResultStatus) -> None:
+        """Set the status of an attempt that has ended, and send `task_finished`."""
         _update(result, status=status, finished_at=timezone.now())
         # A broken receiver must neither hide the task's error nor make a successful task run again.
         signals.task_finished.send_robust(self.sender, task_result=result)
 
 
 def discover() -> None:
-    """If the project uses this backend, import and register the `tasks` module of each app, and the MODULES."""
+    """Import the modules that define tasks, and register those tasks, if the project uses `QueuesBackend`.
+
+    The modules are the `tasks` module of each installed app, and those in the backend's option MODULES.
+    """
     backends = _get_backends()
     if not backends:
         return
@@ -185,16 +212,23 @@ def discover() -> None:
     for module_name in module_names:
         module = import_module(module_name)
         for value in list(vars(module).values()):
-            # The tasks of other backends can come here with using(). isinstance() would evaluate lazy objects.
+            # Tasks of other backends are registered too, because `using(backend=...)` can send them to this one.
+            # isinstance() is avoided because it would evaluate lazy objects.
             if issubclass(type(value), Task):
                 register(value)
 
 
 def register(task: Task[..., Any]) -> TaskRunner:
-    """Register a task's handlers unless that is done, and return the runner for the backend of its definition.
+    """Register the inbox handlers of a task, unless they are already registered.
 
-    That runner handles the type `task.module_path`. With several backends, `using(backend=...)` can choose the options
-    of another, so there is also a type `<path>@<alias>` for each.
+    The main handler is for the message type `task.module_path`. If the project has several `QueuesBackend` aliases,
+    `task.using(backend=...)` can select any of them, so each alias also gets a handler, for the type `<path>@<alias>`.
+
+    Returns:
+        The main handler.
+
+    Raises:
+        InvalidTask: An option is invalid, or the function is already a task with other options.
     """
     path = task.module_path
     is_late = apps.ready
@@ -223,6 +257,7 @@ def register(task: Task[..., Any]) -> TaskRunner:
 
 
 def _get_backends() -> dict[str, QueuesBackend]:
+    """Return the entries of the TASKS setting that use `QueuesBackend`, by alias."""
     backends = {}
     for alias in task_backends:
         with suppress(InvalidTaskBackend):  # Django's system check reports it.
@@ -238,6 +273,7 @@ def _get_runner(message_type: str) -> TaskRunner | None:
 
 
 def _get_options(task: Task[..., Any]) -> dict[str, Any]:
+    """Return the handler options, such as `max_attempts`, that the task sets itself."""
     options = {name: getattr(task, name, UNSET) for name in DEFAULT_OPTIONS}
     return {name: value for name, value in options.items() if value is not UNSET}
 
@@ -248,6 +284,7 @@ def _build_handler(message_type: str, function: Any, *, time_limit: Any, atomic:
     if time_limit is not None and type(time_limit) not in (int, float):
         raise InvalidSetting("time_limit", time_limit, "a number of seconds")
     limit = None if time_limit is None else timedelta(seconds=time_limit)
+    # A task that has only one attempt may not be safe to repeat, so the default policies must not recover it.
     options["allows_automatic_recovery"] = options["max_attempts"] != 1
     return Handler(type=message_type, function=function, time_limit=limit, atomic=atomic, **options)
 
@@ -270,6 +307,6 @@ def _build_result(task: Task[P, R], result_id: str, args: Any, kwargs: Any, *, e
 
 
 def _update(result: TaskResult[..., Any], **values: object) -> None:
-    """Change a result as Django's own backends do. It is frozen only for its users."""
+    """Set attributes of a `TaskResult`. It is a frozen dataclass, so Django's own backends do this in the same way."""
     for name, value in values.items():
         object.__setattr__(result, name, value)

@@ -1,6 +1,8 @@
-"""The Celery tasks, worker signal receivers and periodic work of the queues.
+"""The Celery tasks, worker signal receivers and periodic jobs of the queues.
 
-All state is in the database, so a task may be lost, late, repeated or interrupted.
+The tasks carry no messages. They only tell a worker to look at the database: `drain` runs due messages, while `tick`
+and `run_due` *poll*, which means that they request a drain wherever messages are due and run the due periodic jobs.
+Because all state is in the database, it is safe for a task to be lost, late, repeated or interrupted.
 """
 
 from functools import partial
@@ -22,11 +24,11 @@ from queues.workers import heartbeat, schedule, shutdown, wakeups
 from queues.workers.connections import connect_for_short_queries
 
 TIME_LIMIT = 7 * 24 * 3600
-"""Overrides the project's default task limits. Handlers and periodic work have their own."""
+"""One week, so that the project's Celery time limits never apply. Handlers and periodic jobs have their own limits."""
 
 queues_task = partial(
     shared_task,
-    is_queues_task=True,  # Celery capture leaves these tasks alone.
+    is_queues_task=True,  # Tells Deadletters' Celery client not to capture the failures of these tasks.
     bind=True,
     acks_late=False,
     ignore_result=True,
@@ -38,18 +40,20 @@ queues_task = partial(
 @queues_task(name=wakeups.DRAIN_TASK)
 @shutdown.defer_sigterm()
 def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
-    """Drain a source for DRAIN_SECONDS, and request another drain if messages remain.
+    """Run the due messages of one source for up to DRAIN_SECONDS, and request another drain if messages remain.
 
     Slow handlers may occupy all of this worker's processes, so that other Celery tasks wait in the broker. This task
-    therefore also drains the worker's other sources, and polls on a thread in place of `tick`.
+    therefore also does their work: it drains the worker's other sources, and polls on a thread as `tick` would.
 
     Args:
         source: The table of the inbox, the outbox or the perspectives.
-        is_from_poll: `polling.wake` sent this task. It limits further requests until it learns that this one arrived.
+        is_from_poll: True if `polling.wake` sent this task. That function holds back further drain requests for the
+            source until this task acknowledges that it has arrived.
     """
     if is_from_poll:
         get_threads().call_on_drain_loop(partial(polling.acknowledge, source))
     elif merging.should_merge_drain(source):
+        # Recent drains found nothing, so this task is probably one of many stale wake-ups. One later drain covers all.
         merging.drain_later(source)
         return
 
@@ -72,10 +76,10 @@ def drain(task: Task, source: str, is_from_poll: bool = False) -> None:
 
 @queues_task(name=schedule.TICK_TASK)
 def tick(task: Task, is_from_worker: bool = False) -> None:
-    """Wake the sources that have due messages, and run the periodic work that is due.
+    """Request a drain of each source that has due messages, and run the periodic jobs that are due.
 
-    Beat sends this task. If beat stops, workers send it instead, so that messages are still retried and an alert can
-    report the stopped beat.
+    Celery beat sends this task, and the time is recorded as evidence that beat is running. If beat stops, workers send
+    the task instead, with `is_from_worker=True`, so that messages are still retried and an alert can report the outage.
     """
     if is_from_worker:
         with connect_for_short_queries():
@@ -89,11 +93,10 @@ def tick(task: Task, is_from_worker: bool = False) -> None:
 
 @queues_task(name=wakeups.RUN_DUE_TASK)
 def run_due(task: Task) -> None:
-    """Poll without waiting for the next tick, because periodic work has a backlog or a poll was postponed.
+    """Request drains and run the due periodic jobs now, without waiting for the next `tick`.
 
-    This task only polls, because the database says which work is due.
-    The poll calls the `function` of each due `PeriodicJob`.
-    Unlike `tick`, this task is no evidence that beat is running.
+    This task is sent when a periodic job has more to do, or when a poll was postponed. It takes no arguments, because
+    the database says which jobs are due. Unlike `tick`, it is not recorded as evidence that Celery beat is running.
     """
     poller.poll_or_merge(task)
 
@@ -107,18 +110,22 @@ def create_partitions(**_: Any) -> None:
 
 @worker_ready.connect
 def start_watching(sender: Any, **_: Any) -> None:
-    """Start a thread in the worker's main process, for the duties that a tick on another worker cannot take over."""
+    """Start the thread in the worker's main process that reads this host's crash journals and watches Celery beat."""
     main_process.start_watching(set(sender.app.amqp.queues.consume_from))
 
 
 @worker_process_shutdown.connect
 def flush_wakeups(**_: Any) -> None:
-    """Publish the wake-ups of a pool process, which exits without calling the `atexit` functions."""
+    """Send any pending wake-ups before a Celery pool process exits, because such a process skips `atexit` functions."""
     wakeups.flush()
 
 
 def cleanup() -> None:
-    """Maintain the delivery log's partitions. Delete stale workers and circuits, expired IDs and retired queues."""
+    """Do the hourly maintenance of the queues' tables.
+
+    Create and drop partitions of the delivery log. Delete the queued events of retired perspectives, the rows of stale
+    workers and unused circuit breakers, and the expired message IDs that were kept to detect duplicates.
+    """
     subscriptions.delete_retired_events()
     partitions.create_upcoming(conf().delivery_log_months_ahead)
     retention_days = conf().delivery_log_retention_days
@@ -130,7 +137,7 @@ def cleanup() -> None:
 
 
 def list_work() -> list[PeriodicJob]:
-    """Return the periodic work of the queues, which any worker can do."""
+    """Return the periodic jobs of the queues. Any worker can run them."""
     return [
         PeriodicJob(
             name="roll up counters",

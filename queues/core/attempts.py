@@ -5,12 +5,15 @@ it runs several messages. Each of them then becomes a *suspect*: its attempt is 
 in *isolation*, as the only handler in its process. A second crash, in isolation, confirms the provisional attempt. If
 the handler returns or raises an error instead, the provisional attempt is refunded.
 
-`account` counts a delivery that has ended, and `tests/unit/queues/core/test_attempts.py` lists its rules as a table.
-Other code handles the cases in which no delivery has ended, or the count does not decide:
+A *refunded* attempt stays in the total, but does not count towards `max_attempts`.
+
+The entry point is `account`. It takes a message's `AttemptCounters` and the `Event` that ended its delivery (the
+processing of one claimed message), and returns the new counters and the next `Step`.
+`tests/unit/queues/core/test_attempts.py` lists its rules as a table. These related rules are implemented elsewhere:
 
 - `drainer.dispatch.prepare` rejects a message that must not run at all, such as one without a handler.
 - `drainer.delivery` dead-letters a message that has attempts left if repeating it would be unsafe.
-- `sql/claim.sql` counts the attempts of a drainer that was lost together with its crash journal.
+- `sql/claim.sql` counts the attempts of a lost worker whose crash journal (its file of running messages) is also lost.
 - `sql/outcomes.sql` stores an attempt before it starts, if it must count even when the whole host is lost.
 """
 
@@ -20,7 +23,7 @@ from typing import NamedTuple
 from queues.core.outcomes import Cause, RetryLimits
 
 MAX_REFUNDS = 3
-"""Once a message has this many refunded attempts, it is suspected of causing its next interruption."""
+"""Interruptions are refunded until a message has this many refunds. After that, the message becomes a suspect."""
 
 
 class AttemptCounters(NamedTuple):
@@ -30,7 +33,8 @@ class AttemptCounters(NamedTuple):
         attempts: All attempts, whether or not they count towards `max_attempts`.
         delays: The attempts that raised `Delay`.
         releases: The attempts that were refunded, because the message was not at fault.
-        is_suspect: `attempts` includes one provisional attempt.
+        is_suspect: The message may have caused a crash or an interruption. That attempt is provisional: `attempts`
+            includes it, but it does not count towards `max_attempts` yet.
         has_crashed: The last attempt crashed its process or was interrupted, and counted against the message.
     """
 
@@ -75,7 +79,7 @@ class Event(Enum):
     CRASHED_ALONE = auto()
     """The process crashed while it was running only this message."""
     CRASH_FOUND = auto()
-    """The claim has found an earlier attempt that ended with its process. The counters already include it."""
+    """Claiming the message revealed that its worker was lost during an earlier attempt, which is already counted."""
     NOT_CALLED = auto()
     """The drainer has examined the message, and has decided not to call its handler."""
     NOT_STARTED = auto()
@@ -85,7 +89,8 @@ class Event(Enum):
 class Step(Enum):
     """The next step for a message, after its delivery has ended.
 
-    RETRY and RUN_IN_ISOLATION both leave the message in its queue. The next claim tells them apart by the counters.
+    RETRY and RUN_IN_ISOLATION both leave the message in its queue. The step is not stored: the drainer that claims the
+    message next reads from its counters whether it must be the only handler in its process.
     """
 
     DELETE = auto()
@@ -96,7 +101,7 @@ class Step(Enum):
 
 
 class Verdict(NamedTuple):
-    """A message's new counters and its next step. `cause` is set exactly if the step is DEAD_LETTER."""
+    """A message's new counters and its next step. `cause` is None unless the step is DEAD_LETTER."""
 
     counters: AttemptCounters
     step: Step
@@ -126,6 +131,7 @@ def account(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_r
 
 
 def _account_error(before: AttemptCounters, event: Event, limits: RetryLimits) -> Verdict:
+    """Count an attempt that raised an exception. `event` is FAILED, FAILED_PERMANENTLY, DELAYED or EXCUSED."""
     after = _add_attempt(_clear_suspicion(before))
     if event is Event.EXCUSED:
         return _retry(after._replace(releases=after.releases + 1))
@@ -141,7 +147,12 @@ def _account_error(before: AttemptCounters, event: Event, limits: RetryLimits) -
 
 
 def _account_interruption(before: AttemptCounters, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
-    """Refund the first interruptions. A message can cause an outage too, so later ones count if it ran in isolation."""
+    """Count an attempt that was cut short by a database outage or by the exit of the process.
+
+    The message is usually not at fault, so the attempt is refunded until the message has MAX_REFUNDS refunds. But a
+    message can also cause an outage. The next interruption therefore makes it a suspect, which runs alone in its
+    process. Interruptions that occur while it runs alone count towards `max_attempts`.
+    """
     cleared = _clear_suspicion(before)
     counted = _add_attempt(cleared)._replace(has_crashed=True)
     if not may_repeat:
@@ -156,11 +167,16 @@ def _account_interruption(before: AttemptCounters, limits: RetryLimits, *, may_r
 
 
 def _account_crash(before: AttemptCounters, event: Event, limits: RetryLimits, *, may_repeat: bool) -> Verdict:
+    """Count an attempt during which the process crashed.
+
+    If other messages were running too, the culprit is unknown, so the message only becomes a suspect. Otherwise, or
+    if the message must not be repeated, the crash counts against it.
+    """
     if event is Event.CRASHED_AMONG_OTHERS and may_repeat:
         return _retry(_add_attempt(_clear_suspicion(before))._replace(is_suspect=True))
     if event is Event.CRASH_FOUND:
         after = _clear_suspicion(before)._replace(has_crashed=True)
-    else:  # A provisional attempt is not refunded, so it counts from now on.
+    else:  # If the message was a suspect, this crash confirms its provisional attempt, so both attempts count.
         after = _add_attempt(before)._replace(is_suspect=False, has_crashed=True)
     if after.is_exhausted(limits) or not may_repeat:
         return Verdict(after, Step.DEAD_LETTER, Cause.WORKER_LOST)
@@ -174,7 +190,7 @@ def _add_attempt(counters: AttemptCounters) -> AttemptCounters:
 
 
 def _clear_suspicion(counters: AttemptCounters) -> AttemptCounters:
-    """Refund the provisional attempt of a suspect, and end the message's isolation."""
+    """Return counters that no longer require isolation. If the message was a suspect, that attempt is refunded."""
     if not counters.needs_isolation:
         return counters
     refund = 1 if counters.is_suspect else 0

@@ -1,4 +1,8 @@
-"""The delays between attempts: exponential by default, or those that a handler lists. Both have jitter."""
+"""Compute the delay before a failed message is retried.
+
+By default, the delay grows exponentially (`backoff`). A handler can list its own delays with `@handles(backoff=...)`
+instead (`choose_handler_delay`). Both add random jitter, to spread out the messages that failed together.
+"""
 
 from collections.abc import Sequence
 from datetime import timedelta
@@ -54,9 +58,13 @@ def parse_handler_delays(value: object) -> tuple[timedelta, ...]:
 
 
 def choose_handler_delay(failures: int, delays: Sequence[timedelta], *, spread: float) -> timedelta:
-    """Return the delay that a handler has listed for this number of failures. The last delay repeats.
+    """Return the delay before the next attempt, from the list that a handler gave as `backoff`.
 
-    `spread` is a random number in [0, 1). It only lengthens the delay, which may have been chosen for a rate limit.
+    Args:
+        failures: The number of failed attempts so far. 1 selects the first delay. The last delay repeats.
+        delays: The handler's delays.
+        spread: A random number in [0, 1), which adds up to 10%. The delay is never shortened, because it may have been
+            chosen to respect a rate limit.
     """
     number = min(max(failures, 1), len(delays))
     return delays[number - 1] * (1 + spread * HANDLER_JITTER)

@@ -1,4 +1,8 @@
-"""Call user code, sync or async, so that a normal return proves that its body ran."""
+"""Call a handler, projection or hook, whether it is sync or async.
+
+Calling a coroutine function or a generator function returns without running its body, which would look like a success
+and delete the message. `call` therefore awaits coroutines, with a time limit, and rejects generators.
+"""
 
 import asyncio
 import inspect
@@ -14,9 +18,9 @@ from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
 
 deadline_getter: ContextVar[Callable[[], float | None]] = ContextVar("deadline_getter", default=lambda: None)
-"""Returns the `time.monotonic()` value at which `call` cancels a coroutine, or None for no time limit.
+"""Holds a function that returns the `time.monotonic()` value at which `call` cancels a coroutine, or None for never.
 
-The value can change while the coroutine runs, because waiting for a database connection postpones the deadline.
+It is a function because the deadline can move while the coroutine runs: waiting for a database connection postpones it.
 """
 DEADLINE_CHECK_SECONDS = 0.5
 
@@ -25,7 +29,10 @@ current_headers: ContextVar[Mapping[str, object] | None] = ContextVar("current_h
 
 
 def call_with_message(function: Callable[..., object], message: Message | DeadLetter) -> object:
-    """Call a handler, a projection or a hook like `call`, with `current_headers` set."""
+    """Call a handler, a projection or a hook with its message, and return the result. See `call` for the errors.
+
+    During the call, `current_headers` holds the message's headers, so that new messages can inherit its request IDs.
+    """
     token = current_headers.set(get_headers(message))
     try:
         return call(function, message)
@@ -34,7 +41,7 @@ def call_with_message(function: Callable[..., object], message: Message | DeadLe
 
 
 def get_headers(message: Message | DeadLetter) -> Mapping[str, object]:
-    """Return the headers of a message or a letter, or none if they cannot be read."""
+    """Return the headers of a message or a dead letter, or an empty mapping if they cannot be read."""
     try:
         headers = message.headers
     except (DeadLetterPurged, PayloadUnreadable):
@@ -63,6 +70,10 @@ def call(function: Callable[..., object], *arguments: Any) -> object:
 
 
 async def _await_result(awaitable: Awaitable[object]) -> object:
+    """Await a handler's result, and raise `TimeoutError` if the deadline from `deadline_getter` passes first.
+
+    The deadline can move, so a timer reads it again every DEADLINE_CHECK_SECONDS instead of setting a fixed timeout.
+    """
     loop = asyncio.get_running_loop()
     get_deadline = deadline_getter.get()
     timer: asyncio.TimerHandle | None = None
@@ -76,7 +87,7 @@ async def _await_result(awaitable: Awaitable[object]) -> object:
         if remaining > 0:
             timer = loop.call_later(min(remaining, DEADLINE_CHECK_SECONDS), check_deadline)
         else:
-            timeout.reschedule(loop.time())
+            timeout.reschedule(loop.time())  # Expire the timeout now, which cancels the coroutine.
 
     async with asyncio.timeout(None) as timeout:
         check_deadline()

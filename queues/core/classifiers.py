@@ -3,8 +3,14 @@
 They never mark a failure as permanent; only application code can decide that. Exceptions are matched by class name, so
 the libraries need not be installed.
 
-The default policies send a letter most often if its request was certainly not served, which is what TRANSPORT_NOT_READY
-and THROTTLED mean. A request that may have taken effect, or about which there is any doubt, is a TRANSPORT_EXCEPTION.
+For an error from a remote service, the main question is whether the request may have taken effect:
+
+- TRANSPORT_NOT_READY and THROTTLED mean that it certainly did not. Repeating the request is safe, so the default
+  recovery policies retry these dead letters most often.
+- TRANSPORT_EXCEPTION means that it may have, as after a read timeout. This is also the answer in case of doubt.
+
+Each `by_*` function is one classifier, and returns None for an exception that it does not recognise.
+`DEFAULT_CLASSIFIERS`, at the end, gives the order in which they are tried.
 """
 
 import errno
@@ -21,14 +27,14 @@ _BY_SQLSTATE = {
     "08001": FailureReason.TRANSPORT_NOT_READY,  # the client could not connect
     "08004": FailureReason.TRANSPORT_NOT_READY,  # the server rejected the connection
     "40003": FailureReason.TRANSPORT_EXCEPTION,  # the statement may have completed
-    "08": FailureReason.TRANSPORT_EXCEPTION,
-    "57": FailureReason.TRANSPORT_EXCEPTION,
-    "58": FailureReason.TRANSPORT_EXCEPTION,
-    "53": FailureReason.THROTTLED,
-    "40": FailureReason.THROTTLED,
-    "55": FailureReason.THROTTLED,
-    "22": FailureReason.VALIDATION_ERROR,
-    "23": FailureReason.VALIDATION_ERROR,
+    "08": FailureReason.TRANSPORT_EXCEPTION,  # connection exception
+    "57": FailureReason.TRANSPORT_EXCEPTION,  # operator intervention, such as a cancelled query
+    "58": FailureReason.TRANSPORT_EXCEPTION,  # system error
+    "53": FailureReason.THROTTLED,  # insufficient resources
+    "40": FailureReason.THROTTLED,  # transaction rollback, such as a deadlock
+    "55": FailureReason.THROTTLED,  # object not in prerequisite state, such as an unavailable lock
+    "22": FailureReason.VALIDATION_ERROR,  # data exception
+    "23": FailureReason.VALIDATION_ERROR,  # integrity constraint violation
 }
 """Keyed by SQLSTATE or by its two-character class. See "Error Codes" in the PostgreSQL manual."""
 
@@ -44,7 +50,7 @@ _AWS_THROTTLING_CODES = """
     Throttling ThrottlingException ThrottledException RequestThrottled RequestThrottledException RequestLimitExceeded
     TooManyRequestsException ProvisionedThroughputExceededException
 """.split()  # noqa: SIM905
-"""AWS sends most of these with status 400."""
+"""The error codes with which AWS throttles a request. Most come with status 400, so the status alone would mislead."""
 
 _SMTP_TRY_LATER = (421, 450, 451, 452)
 """The transient negative replies of RFC 5321, section 4.2.3."""
@@ -90,19 +96,19 @@ _CLASSES: Mapping[FailureReason | None, str] = {
     """,
     None: "urllib.HTTPError",  # A subclass of URLError that `by_status` classifies instead.
 }
-"""Class names in the form "package.Name". Submodules are omitted because they change between versions."""
+"""The exception classes for each reason, as "package.Name". Submodules are omitted because they change over time."""
 
 _WRAPPERS = """
     urllib.URLError requests.ConnectionError urllib3.MaxRetryError urllib3.ProxyError urllib3.SSLError
     kombu.OperationalError redis.ConnectionError redis.TimeoutError valkey.ConnectionError valkey.TimeoutError
 """.split()  # noqa: SIM905
-"""These are raised both before and after a request is sent. Only the error that they wrap tells which."""
+"""Exception classes that can be raised before or after a request is sent. Only the error that they wrap tells which."""
 
 _CONNECTING = """
     socket.create_connection ssl.do_handshake smtplib.connect psycopg.connect psycopg2.connect asyncpg.connect
     amqp.connect redis._connect valkey._connect
 """.split()  # noqa: SIM905
-"""Functions, as "package.name", that only open a connection. A timeout or a reset in them precedes the request."""
+"""Functions, as "package.name", that only open a connection. If one of them fails, no request was sent."""
 
 _BY_CLASS = {name: reason for reason, names in _CLASSES.items() for name in names.split()}
 _DJANGO_CONNECTION = {"django.db.utils.OperationalError", "django.db.utils.InterfaceError"}
@@ -132,7 +138,11 @@ def is_unavailable(exc: BaseException) -> bool:
 
 
 def by_unsent_request(exc: BaseException) -> Classification | None:
-    """Recognise a network error whose class leaves open that it occurred before the request was sent."""
+    """Classify a network error as TRANSPORT_NOT_READY if it provably occurred before the request was sent.
+
+    Some classes, such as `requests.ConnectionError`, are raised both before and after sending. The request was not
+    sent if the error wraps a lower-level error such as a refused connection, or was raised while connecting.
+    """
     if by_class(exc) != _retryable(FailureReason.TRANSPORT_EXCEPTION):
         return None
     not_ready = _retryable(FailureReason.TRANSPORT_NOT_READY)
@@ -156,7 +166,8 @@ def by_smtp_reply(exc: BaseException) -> Classification | None:
         codes += [reply[0] for reply in recipients.values() if type(reply) is tuple and reply]
     if not any(code in _SMTP_TRY_LATER for code in codes):
         return None
-    is_reply_to_quit = "smtplib.__exit__" in _get_functions(exc)  # The mail may have been accepted before.
+    # `SMTP.__exit__` sends QUIT. If that command is the one that failed, the server may already have accepted the mail.
+    is_reply_to_quit = "smtplib.__exit__" in _get_functions(exc)
     return _retryable(FailureReason.TRANSPORT_EXCEPTION if is_reply_to_quit else FailureReason.TRANSPORT_NOT_READY)
 
 
@@ -173,7 +184,7 @@ def by_connection(exc: BaseException) -> Classification | None:
 
 def by_status(exc: BaseException) -> Classification | None:
     """Classify an HTTP error by its status. Most 4xx statuses depend on the application and stay unclassified."""
-    status = get_http_status(exc) or safe_getattr(exc, "http_status")  # Stripe's name
+    status = get_http_status(exc) or safe_getattr(exc, "http_status")  # Stripe's errors use `http_status`.
     response = safe_getattr(exc, "response")
     if type(response) is dict and "ResponseMetadata" in response:  # botocore
         is_throttled = response.get("Error", {}).get("Code") in _AWS_THROTTLING_CODES
@@ -199,6 +210,7 @@ def _get_functions(exc: BaseException) -> set[str]:
 
 
 def _get_short_name(cls: type) -> str:
+    """Return a class name without submodules, such as "requests.Timeout" for `requests.exceptions.Timeout`."""
     module, _, name = qualified_name(cls).rpartition(".")
     package = module.partition(".")[0].lstrip("_")  # For example, `csv.Error` is defined in the C module `_csv`.
     return f"{package}.{name}"

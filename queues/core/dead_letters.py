@@ -2,6 +2,9 @@
 
 `queues` does not create dead letters itself. When a message must be dead-lettered, the drainer describes it in a
 `FailedMessage` and calls `DeadLetterStore.move`, in the transaction that records the attempt.
+
+A *recovery* puts a letter's message back in its queue, and starts a new *delivery cycle* of that message. The drainer
+reports each attempt of a recovery to `DeadLetterStore.settle`. The dashboard's store is `deadletters.store.Store`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,7 +17,7 @@ from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 
 ALERT_PREFIX = "alert:"
-"""Outbox destinations with this prefix are reserved for notifications, which a pause of the whole outbox leaves out."""
+"""Outbox destinations with this prefix are reserved for alerts. Pausing the whole outbox does not pause them."""
 
 CONNECTOR_PREFIX = "connector:"
 """Outbox destinations with this prefix are reserved for redelivering letters that came from other systems."""
@@ -30,15 +33,19 @@ class FailedMessage:
     Attributes:
         source: The table that holds the message.
         source_id: The message's primary key in that table.
+        cause: Why the message is being dead-lettered, such as exhausted attempts.
+        reason: The category of the error, such as a throttled request.
         failure: The error, or None if none was recorded.
         last_reported: After a worker crash, the error text of the last attempt that reported one.
         instance_id: The worker that dead-letters the message.
         generation: That worker's build.
         lease_token: The message is moved only if it still has this lease.
         blocks_stream: Block the message's stream until the dead letter is resolved.
-        may_have_secrets: False if the message need not be read to find secrets that the error quotes.
+        may_have_secrets: False if the payload and headers are known to have no secrets. The store then need not load
+            them to mask the error.
         runs_once: The handler is not atomic and has one attempt, so it is not safe to repeat.
-        is_retry_forbidden: The cause is terminal only because the handler does not allow automatic recovery.
+        is_retry_forbidden: The error could have been retried, but was made terminal because the handler does not
+            allow automatic recovery.
     """
 
     source: str
@@ -59,7 +66,15 @@ class FailedMessage:
 
 
 class MessageIdentity(NamedTuple):
-    """Identifies a queued message. A recovery keeps its `position`, and a new message with the same ID does not."""
+    """Identifies one delivery cycle of a queued message.
+
+    The message ID alone is not enough, because a later message can reuse it.
+
+    Attributes:
+        position: The message's sequence number in its table. A recovery keeps it, but a new message gets a new one.
+        cycle: 1 for the first delivery, and one more for each recovery.
+        dead_letter_id: The dead letter that is being recovered, or None if the message is not a recovery.
+    """
 
     message_id: UUID
     position: int
@@ -68,7 +83,12 @@ class MessageIdentity(NamedTuple):
 
 
 class LoadedRecovery(NamedTuple):
-    """The token of a recovered outbox message, and any data that the store has loaded for its own transport."""
+    """The data that the dead-letter store supplies for publishing a recovery through the outbox.
+
+    Attributes:
+        token: The recovery token, which links the published message to its dead letter.
+        preloaded: Any data that the store's own transport needs for publishing. `queues` only passes it on.
+    """
 
     token: str
     preloaded: Any = None
@@ -80,7 +100,7 @@ class RecoveryAttempt:
 
     Attributes:
         source: The table that the message was claimed from.
-        cycle: The message's delivery cycle.
+        cycle: The message's delivery cycle: 1 for the first delivery, and one more for each recovery.
         skip_reason: Set if the message was removed from its queue without calling its handler.
     """
 
@@ -114,33 +134,53 @@ class RejectedMessage:
 
 
 class DeadLetterStore(Protocol):
-    """The class named by the DEAD_LETTER_STORE setting. Every method runs in the caller's transaction."""
+    """The interface of the class that stores dead letters, which the DEAD_LETTER_STORE setting names.
+
+    Every method runs in the caller's transaction.
+    """
 
     def lock(self, dead_letter_ids: Sequence[UUID]) -> None:
         """Lock dead letters in id order. To avoid deadlocks, call this before locking messages or streams."""
 
     def move(self, messages: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
-        """Dead-letter messages that share a source and a lease. Return `{source id: letter id}` for those moved."""
+        """Move failed messages from their queue to the dead letters. All must have the same source and lease.
+
+        Returns:
+            The dead letter's ID for each message that was moved, by its `source_id`. A message that no longer has its
+            lease is not moved.
+        """
         ...
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
-        """Optional. Add the counts of the last `age` seconds, by message type, destination or perspective.
+        """Add a drainer's recent counts of successes and failures to the store's statistics. This method is optional.
 
-        Each has any of "succeeded", "logged_error", "failed" and "failed_attempts".
+        Args:
+            source: The queue that the counts are for.
+            counts: For each message type, destination or perspective, a mapping with any of the keys "succeeded",
+                "logged_error", "failed" and "failed_attempts".
+            age: How many seconds ago the counting began.
         """
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
-        """Close the letter, if any, of an outbox message that was dead-lettered while it was being published."""
+        """Record that an outbox message was published after all, although its drainer had lost the lease.
+
+        If the message was dead-lettered in the meantime, its dead letter is closed.
+        """
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
     ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
-        """Load what is needed to publish recovered outbox messages, given the (letter id, cycle) of each.
+        """Load the recovery tokens, and any other data, for publishing outbox messages that are recoveries.
 
-        Nothing larger than `max_bytes` is loaded for one message. A message that has no token is omitted.
+        Args:
+            cycles: The (dead letter ID, delivery cycle) of each message.
+            max_bytes: The maximum size of the data that is preloaded for one message.
+
+        Returns:
+            The data for each pair in `cycles`. A pair that has no token is omitted.
         """
         ...
 
@@ -153,14 +193,23 @@ class DeadLetterStore(Protocol):
         ...
 
     def count_given_up_events(self, limit: int) -> dict[str, int]:
-        """Count up to `limit` of each perspective's dead events whose letters are closed or purged, by key.
+        """Count the events that each perspective is missing for good, because their letters were closed or deleted.
 
-        A perspective is left out if it has no dead events, or more than `limit` unresolved letters to compare.
+        Returns:
+            The count, at most `limit`, by `Perspective.key`. A perspective is omitted if it has no dead-lettered events
+            that are still unapplied, or if it has more than `limit` unresolved letters.
         """
         ...
 
     def reorder_events(self, perspective: str, limit: int) -> bool:
-        """Move up to `limit` letters of a perspective to their places in a catch-up. Return True if more may remain."""
+        """Give up to `limit` of a perspective's dead letters the stream and position that a catch-up would assign.
+
+        A catch-up queues earlier events for the perspective. Renumbering the letters keeps their events in order with
+        those events when they are recovered.
+
+        Returns:
+            True if more letters may remain.
+        """
         ...
 
     def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
@@ -176,9 +225,15 @@ class DeadLetterStore(Protocol):
         ...
 
     def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
-        """Given (message id, error) pairs, return the errors without the values that are masked in their messages.
+        """Mask the secrets of queued messages wherever their error texts quote them.
 
-        With `for_page`, a notice replaces each error for which a large message would have to be read.
+        Args:
+            source: The table that holds the messages.
+            errors: Pairs of a message ID and an error text.
+            for_page: Avoid loading large messages, to keep a web page fast. Their errors are replaced with a notice.
+
+        Returns:
+            The masked error texts, in the order of `errors`.
         """
         ...
 

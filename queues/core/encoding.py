@@ -17,6 +17,7 @@ from deadletters.common.text import excerpt, safe_str
 from queues.core.exceptions import InvalidMessage
 
 _SURROGATE_PAIR = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
+"""Matches a UTF-16 high surrogate followed by a low one, such as U+D83D U+DE00."""
 
 
 class PayloadEncoder(json.JSONEncoder):
@@ -73,14 +74,20 @@ def serialize(payload: Any, encoder: json.JSONEncoder, *, max_depth: int, max_by
 
 
 class _Converter:
-    """Converts one payload to the types of JSON, within the limits. `path` leads to the current value."""
+    """Converts one payload to dicts, lists and scalars that `json.dumps` can write without loss.
+
+    Attributes:
+        path: The keys and indexes that lead to the value being converted, for error messages.
+        min_size: A lower bound on the size of the JSON so far. It stops the conversion early if a small structure
+            refers to the same objects so often that its JSON would be huge.
+    """
 
     def __init__(self, encoder: json.JSONEncoder, *, max_depth: int, max_bytes: int) -> None:
         self.encoder = encoder
         self.max_depth = max_depth
         self.max_bytes = max_bytes
         self.path: list[str | int] = []
-        self.min_size = 0  # Stops early on a small structure whose shared references expand to a huge document.
+        self.min_size = 0
 
     def convert(self, value: Any) -> Any:
         self.min_size += len(value) + 1 if isinstance(value, str) else 1
@@ -119,4 +126,4 @@ def _check_scalar(value: str | float | None) -> None:
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{value} is not a finite number")
     if isinstance(value, int):
-        str(value)  # Raises beyond sys.get_int_max_str_digits().
+        str(value)  # Raises ValueError if the integer has more digits than sys.get_int_max_str_digits().

@@ -1,4 +1,8 @@
-"""Exceptions raised by the queues."""
+"""Exceptions raised by the queues.
+
+The docstring of a `QueuesError` subclass is also its error message when it is raised without one. The re-exported
+exceptions are defined in `deadletters.common`, because the Celery client uses them too.
+"""
 
 from deadletters.common.exceptions import CannotReplay as CannotReplay
 from deadletters.common.exceptions import DestinationMissing as DestinationMissing
@@ -10,7 +14,7 @@ from deadletters.common.exceptions import Unpublishable as Unpublishable
 
 
 class InvalidMessage(QueuesError):
-    """The message cannot be sent."""
+    """A message cannot be sent, because its payload or another argument is invalid. `reason` says what is wrong."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -18,7 +22,7 @@ class InvalidMessage(QueuesError):
 
 
 class PayloadUnreadable(QueuesError):
-    """The payload cannot be parsed."""
+    """A payload, or the metadata stored with it, cannot be parsed. `reason` says what is wrong."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -61,7 +65,13 @@ class DestinationTimeout(QueuesError):
 
 
 class VersionConflict(QueuesError):
-    """The stream is not at the expected version, so the event was not appended."""
+    """An event was not appended, because its stream is not at the `expected_version` given to `append_event`.
+
+    Attributes:
+        stream: The stream's name or ID.
+        expected: The version that the caller expected.
+        present: The stream's actual version.
+    """
 
     def __init__(self, stream: object, expected: int, present: int) -> None:
         super().__init__(f"the stream {stream} was expected at version {expected} and is at version {present}")
@@ -81,7 +91,7 @@ class LeaseLost(QueuesError):
 
 
 class AttemptInterrupted(QueuesError):
-    """An attempt has no result, for a reason that may have nothing to do with its message."""
+    """An attempt was cut short by the loss of the database or the worker, so its message may not be at fault."""
 
     def __init__(self) -> None:
         super().__init__("The attempt was interrupted by the loss of the database or the worker.")

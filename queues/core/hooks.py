@@ -1,4 +1,9 @@
-"""The `DeadLetter` that is passed to `@on_dead_letter` hooks, and the inbox message that carries it."""
+"""The `DeadLetter` that is passed to `@on_dead_letter` hooks, and the inbox message that carries it.
+
+Dead-lettering a message of the type "orders.Ship" queues a *hook message* of the type "dead_letter:orders.Ship", if
+that type has a hook. Its payload describes the dead letter, but omits the failed message's payload and headers.
+Those are loaded separately, as a `StoredBody`.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -18,7 +23,15 @@ MAX_HOOKED_TYPE_LENGTH = MAX_NAME_LENGTH - len(PREFIX)
 
 @dataclass(frozen=True, kw_only=True)
 class StoredBody:
-    """The unparsed payload and metadata of a dead letter, and the subjects that rules find in them."""
+    """The unparsed payload and metadata of a dead letter, as loaded from the dead-letter store.
+
+    Attributes:
+        event_data: The payload as JSON text, or a placeholder if it is stored only in `envelope_raw`.
+        metadata: JSON text that contains the headers.
+        envelope_raw: The payload's original bytes, if they were kept. They take precedence over `event_data`.
+        subjects: The entities, such as an order, that the dashboard's subject rules find in the message.
+        hide_secrets: Takes a text, such as an error, and masks this letter's secrets in it. The default masks nothing.
+    """
 
     event_data: str
     metadata: str
@@ -29,12 +42,13 @@ class StoredBody:
 
 @dataclass(frozen=True, kw_only=True)
 class DeadLetter:
-    """A snapshot of a dead letter, taken when the message was dead-lettered.
+    """The argument of an `@on_dead_letter` hook: a snapshot of a dead letter, taken at its creation.
 
     Attributes:
         source: The table that the message came from, or "broker".
-        cause: Usually a `Cause` value. Programs that dead-letter through SQL may use others.
-        reason: Usually a `FailureReason` value.
+        cause: Why the message was dead-lettered. Usually a `Cause` value, such as "attempts_exhausted". Programs that
+            dead-letter through SQL may use other values.
+        reason: The category of the error. Usually a `FailureReason` value.
         attempts: The number of attempts made on the original message.
         occurrence_count: How many times the message has been dead-lettered, including this time.
         generation: The build that dead-lettered the message.

@@ -1,4 +1,8 @@
-"""The message types that senders and handlers use, their validation, and their JSON Lines formats."""
+"""The message objects that senders and handlers use, with their validation and parsing.
+
+A sender describes a message with `NewMessage`, which `validate` checks. A handler receives a `Message`. `parse_line`
+builds a `NewMessage` from a JSON object, in this project's own ("native") format or in the CloudEvents format.
+"""
 
 import base64
 import builtins
@@ -17,9 +21,10 @@ from queues.core.outcomes import MAX_WAIT, NO_LIMIT
 from queues.core.payloads import EncodedPayload, PayloadLimits, encode_bytes, encode_payload, parse_members
 
 STREAM_NAMESPACE = UUID("0f0ee6ee-7d5c-5c8a-9d2a-6a1b8e3a52d4")
-"""The UUID namespace for hashing stream names, and the source and id of CloudEvents."""
+"""The `uuid5` namespace for deriving stream IDs from names, and message IDs from a CloudEvent's source and id."""
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
+"""Matches a hyphenated UUID, such as "0f0ee6ee-7d5c-4c8a-9d2a-6a1b8e3a52d4"."""
 
 MAX_NAME_LENGTH = 500
 """The maximum length of a message type, stream name or destination."""
@@ -42,8 +47,9 @@ class MessageMeta(NamedTuple):
         max_attempts: The limit on failed attempts, or None if unlimited.
         dead_letter_id: The dead letter that is being recovered, if any.
         version: For an event, its number within the stream, starting at 1.
-        is_replay: True for an earlier event that a catch-up, a rebuild or a rewind applies, or that `read_stream`
-            returns. Retries and recoveries keep the value, so a perspective commits an event as live at most once.
+        is_replay: True if the event is not new: it is being applied to a new or rebuilt perspective, applied again
+            after a rewind, or returned by `read_stream`. Check this before side effects such as sending email. Retries
+            and recoveries keep the value, so a perspective commits each event at most once with `is_replay=False`.
     """
 
     attempts: int
@@ -83,7 +89,8 @@ class NewMessage:
 
     Attributes:
         raw: UTF-8 JSON to store byte for byte. If set, `payload` is ignored.
-        parameters: If the payload has `args` and `kwargs`, the names of the `args`, such as "user, password".
+        parameters: For a payload of the form `{"args": [...], "kwargs": {...}}`, the parameter names of the `args`,
+            such as "user, password". They let the dashboard label the arguments and mask the secret ones.
     """
 
     type: str
@@ -144,6 +151,7 @@ def _check_stream(stream: object) -> None:
 
 
 def _check_limit(name: str, value: object, *, minimum: int) -> None:
+    """Raise `InvalidMessage` unless the value is None, NO_LIMIT, or a PostgreSQL integer of at least `minimum`."""
     if value is None:
         return
     if isinstance(value, bool) or not isinstance(value, int) or not (minimum <= value < 2**31 or value == NO_LIMIT):
@@ -151,14 +159,18 @@ def _check_limit(name: str, value: object, *, minimum: int) -> None:
 
 
 def stream_uuid(stream: str | UUID | None) -> UUID | None:
-    """Return the id of a stream. A name that is not a UUID is hashed with UUID version 5."""
+    """Return the ID of a stream that is given by name or ID. A name is hashed with `uuid5`, and None gives None."""
     if stream is None or isinstance(stream, UUID):
         return stream
     return as_uuid(stream) or uuid5(STREAM_NAMESPACE, stream)
 
 
 def find_stream_ids(term: str) -> list[UUID]:
-    """Return the ids that a stream filter can mean. 32 hexadecimal digits are a name, or an id without hyphens."""
+    """Return the IDs of the streams that a user's search term may refer to.
+
+    The term is a stream's name or its ID. A term of 32 hexadecimal digits could be either a name or an ID without
+    hyphens, so it gives two results. An empty term gives none.
+    """
     stream_id = stream_uuid(term or None)
     stream_ids = [stream_id] if stream_id else []
     if re.fullmatch("[0-9a-fA-F]{32}", term):
@@ -185,6 +197,7 @@ def parse_line(line: bytes, *, limits: PayloadLimits) -> NewMessage:
         members = parse_members(line, limits=limits)
     except PayloadUnreadable as exc:
         raise InvalidMessage(f"invalid JSON: {exc.reason}") from exc
+    # `raw_values` has the original JSON bytes of every value. `document` has the parsed values, without the nulls.
     document = {key: value for key, (value, _) in members.items() if value is not None}
     raw_values = {key: raw for key, (_, raw) in members.items()}
     if "specversion" in document:
@@ -224,6 +237,10 @@ def _parse_delay(value: Any) -> timedelta:
 
 
 def _parse_cloud_event(document: Mapping[str, Any], raw_values: Mapping[str, bytes]) -> NewMessage:
+    """Convert a CloudEvent to a message. Its "partitionkey" becomes the stream, and other attributes become headers.
+
+    If the event's ID is not a UUID, the message ID is derived from its source and ID, so duplicates are still detected.
+    """
     for name in ("type", "id", "source"):
         if not isinstance(document.get(name), str) or not document[name]:
             raise InvalidMessage(f'a CloudEvent needs "{name}"')

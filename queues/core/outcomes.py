@@ -1,4 +1,9 @@
-"""Classify the exception that a handler has raised. `attempts` then applies the retry limits that are defined here."""
+"""Decide what a handler's exception means: retry the message, delay it, or dead-letter it at once.
+
+`classify_error` makes that decision, and also finds the `FailureReason`, the category of error that recovery policies
+match. This module also defines `RetryLimits`, which `queues.core.attempts` applies afterwards, and the enums that
+describe the outcome of an attempt.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -21,10 +26,12 @@ NO_LIMIT = -1
 """In the `max_attempts` and `max_delays` columns, this means no limit. NULL means that the default applies."""
 
 OUTAGE_REASONS = (FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION, FailureReason.THROTTLED)
-"""The reasons that blame a dependency."""
+"""The reasons which mean that a service used by the handler was unreachable or overloaded."""
 
 _BUGS = (ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, NameError, TypeError)
+"""Exception classes that usually indicate a programming error."""
 _MAX_WRAPPERS = 10
+"""The maximum number of nested errors that `unwrap` follows."""
 
 
 class Cause(StrEnum):
@@ -41,7 +48,7 @@ class Cause(StrEnum):
 
 
 class OutcomeKind(StrEnum):
-    """The outcome of a delivery log entry."""
+    """The outcome of one attempt, as stored in the delivery log."""
 
     SUCCESS = "success"
     FAILURE = "failure"
@@ -58,7 +65,7 @@ class OutcomeKind(StrEnum):
 
 @dataclass(frozen=True)
 class Skipped:
-    """The message was removed from its queue without calling its handler. Operators see the `reason`."""
+    """The result of a message that was removed from its queue without calling its handler. Operators see `reason`."""
 
     reason: str
 
@@ -69,6 +76,9 @@ class Delay(Exception):
     Args:
         by: A timedelta or a number of seconds. It is clamped to between zero and 100 years.
         reason: Shown in the delivery log.
+
+    Example:
+        raise Delay(timedelta(minutes=10), "Waiting for the bank")
     """
 
     def __init__(self, by: timedelta | float, reason: str = "") -> None:
@@ -116,9 +126,11 @@ def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> E
     A `Delay` anywhere in the chain takes precedence, then a `Terminal`, then the first classification, starting from
     the outermost exception. Anything else is retried.
 
-    Two rules correct a reason that blames a dependency. If a bug, such as a KeyError, occurred while the outage was
-    being handled, the reason is UNKNOWN. If any request in the chain may have been served, such as one that timed out
-    before a fallback was refused, the reason is TRANSPORT_EXCEPTION.
+    If the classification is an outage (one of OUTAGE_REASONS), two rules can change the reason:
+
+    - If the handler hit a bug, such as a KeyError, while it was handling the outage, the reason is UNKNOWN.
+    - If any request in the chain may have taken effect, the reason is TRANSPORT_EXCEPTION. For example, a request
+      timed out, and the connection to a fallback server was then refused.
     """
     chain = list(walk(error))
     for exception in chain:
@@ -150,13 +162,21 @@ def _classify(exception: BaseException, classifiers: Sequence[Classifier]) -> Cl
 
 
 def _is_bug_in_error_handling(exception: BaseException) -> bool:
-    """Return True for an error such as a KeyError, unless it was deliberately raised `from` another."""
+    """Return True if an exception that was raised while handling another looks like a programming error.
+
+    An example is a KeyError in an `except` block. `raise KeyError(...) from error` is deliberate, so it does not count.
+    """
     return issubclass(type(exception), _BUGS) and safe_getattr(exception, "__cause__") is None
 
 
 def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence[Classifier]) -> bool:
-    """Return True if any request in a chain may have been served, such as the one before a refused fallback."""
-    explained: set[int] = set()  # The IDs of the low-level errors behind the exceptions that are already classified.
+    """Return True if any exception in a chain comes from a request that the remote service may have processed.
+
+    For example, a handler's request times out, and its connection to a fallback server is then refused. The last error
+    proves only that the second request had no effect.
+    """
+    # The `id()` of each low-level error that is wrapped by an exception already classified. These are the same failure.
+    explained: set[int] = set()
     for exception in chain:
         if id(exception) in explained:
             continue
@@ -168,13 +188,18 @@ def _may_have_taken_effect(chain: Sequence[BaseException], classifiers: Sequence
 
 
 def unwrap(exception: BaseException) -> Iterator[BaseException]:
-    """Yield an exception and the lower-level errors that it stands for, but not earlier, separate failures."""
+    """Yield an exception, then the lower-level error that it wraps, and so on.
+
+    For example, a `requests.ConnectionError` wraps a urllib3 error, which wraps a `ConnectionRefusedError`. The wrapped
+    error is looked up in `__cause__`, `reason`, `__context__` and `args`. An earlier, separate failure that merely
+    happened to be in `__context__` is not yielded.
+    """
     error: Any = exception
     for _ in range(_MAX_WRAPPERS):
         yield error
         context = safe_getattr(error, "__context__")
-        # Without `from`, an error counts as a wrapper of its context only if the function that caught the context has
-        # raised it. A built-in error, such as that of a system call, is a separate failure even then.
+        # `error` wraps `context` only if one function both caught `context` and raised `error`. Even then, a built-in
+        # exception, such as the OSError of a system call in the `except` block, is a separate failure.
         frames = [frame for frame, _ in walk_tb(safe_getattr(error, "__traceback__"))]
         caught_in = safe_getattr(safe_getattr(context, "__traceback__"), "tb_frame")
         is_raised_by_catcher = bool(frames) and frames[-1] is caught_in
@@ -211,7 +236,15 @@ class RetryLimits:
         ceiling: int | None,
         delay_ceiling: int | None = None,
     ) -> "RetryLimits":
-        """Override these limits with those stored on a message, and keep the results within their bounds."""
+        """Return these limits, overridden by a message's own limits and then kept within the configured bounds.
+
+        Args:
+            row_max_attempts: The limit stored on the message. None means not set, and NO_LIMIT means unlimited.
+            row_max_delays: The same for delays.
+            floor: The lowest allowed `max_attempts`, or None.
+            ceiling: The highest allowed `max_attempts`, or None. It also applies to an unlimited message.
+            delay_ceiling: The same as `ceiling`, for `max_delays`.
+        """
         max_attempts, max_delays = self.max_attempts, self.max_delays
         if row_max_attempts is not None:
             max_attempts = None if row_max_attempts == NO_LIMIT else row_max_attempts
@@ -227,7 +260,11 @@ class RetryLimits:
 
 
 def get_stored_reason(classified: FailureReason, cause: Cause | None) -> FailureReason:
-    """Return the reason to store for a failed attempt. Reaching the cap is the reason only if no other is known."""
+    """Return the `FailureReason` to store for a failed attempt.
+
+    This is the reason that the classifiers found. If they found none and the message has used all its attempts, it is
+    MAX_ATTEMPTS_EXCEEDED.
+    """
     if cause is Cause.ATTEMPTS_EXHAUSTED and classified is FailureReason.UNKNOWN:
         return FailureReason.MAX_ATTEMPTS_EXCEEDED
     return classified

@@ -2,7 +2,11 @@
 
 Every payload has a jsonb column, for queries and display. jsonb is lossy: it sorts keys, drops duplicate keys, turns
 1e3 into 1000, and rejects NUL, lone surrogates and very large numbers. Where that matters, the original bytes are also
-stored, in `envelope_raw`, and take precedence. If jsonb cannot represent the payload, it holds a placeholder.
+stored, in the column `envelope_raw`, and take precedence. If jsonb cannot represent the payload, or the payload is
+large, the jsonb column holds a placeholder.
+
+`encode_payload` and `encode_bytes` prepare a payload for storage, and `decode_payload` reads it back. `measure_depth`
+and `fold_nested` scan JSON text without parsing it, so they are safe on input that is nested too deeply to parse.
 """
 
 import json
@@ -21,13 +25,15 @@ from queues.core.exceptions import InvalidMessage, PayloadUnreadable
 PLACEHOLDER_KEY = "$deadletters"
 """The key that identifies a jsonb value as a placeholder rather than the payload."""
 
-# Possessive quantifiers and the optional closing quote keep matching linear, even for malformed JSON.
+# Matches a whole JSON string, such as "a[0]", or one bracket or brace, so that brackets inside strings are skipped.
+# Possessive quantifiers and the optional closing quote keep the matching time linear, even for malformed JSON.
 _STRING_OR_BRACKET = re.compile(r'"(?>[^"\\]++|\\.)*+"?|[\[\]{}]', re.DOTALL)
+# Matches the text around the keys and values of an object: one of `{ , : }` with any whitespace, such as " : ".
 _SEPARATOR = re.compile(r"[ \t\r\n]*+[{,:}]?[ \t\r\n]*+")
 _MAX_DIGITS = 20_000
-"""The most digits that a number may have before or after its point. Converting them takes quadratic time."""
+"""The maximum number of digits before or after a decimal point. Parsing a number takes time quadratic in its length."""
 _MAX_JSONB_DIGITS = 1_000
-"""The longest number stored as jsonb. PostgreSQL allows more, but clients such as `json.loads` may fail."""
+"""The most digits of a number stored as jsonb. PostgreSQL allows more, but clients such as `json.loads` may fail."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,6 +102,7 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False)
         raise InvalidMessage(f"the payload is not readable: {exc.reason}") from exc
     if len(raw) > limits.offload_bytes:
         return EncodedPayload(json=build_placeholder(len(raw)), raw=raw, size=len(raw))
+    # jsonb rejects NUL and lone surrogates. Valid UTF-8 JSON can contain them only as Unicode escapes.
     has_unstorable_string = "\\u" in text and any(string != make_storable(string) for string in _iter_strings(value))
     if parser.needs_placeholder or has_unstorable_string:
         notice = "not the exact bytes: PostgreSQL cannot store part of this payload as JSON"
@@ -175,10 +182,18 @@ def measure_depth(text: str, *, enough: int = sys.maxsize) -> int:
 
 
 def fold_nested(text: str, *, depth: int, max_tokens: int = sys.maxsize) -> tuple[str, list[str]]:
-    """Cut the arrays and objects that lie within `depth` others out of JSON text, without parsing it.
+    """Replace the deeply nested arrays and objects in JSON text with numbered placeholders, without parsing the text.
+
+    For example, with `depth=1`, the text `{"a": {"b": 2}, "c": [3]}` gives the outline `{"a": [0], "c": [1]}` and the
+    parts `{"b": 2}` and `[3]`.
+
+    Args:
+        text: The JSON text.
+        depth: The number of outer levels to keep.
+        max_tokens: The maximum number of strings and brackets to scan.
 
     Returns:
-        The text with `[n]` in the place of the nth part, and the parts.
+        The outline, in which `[n]` stands for `parts[n]`, and the list of parts.
 
     Raises:
         OverflowError: The text has more than `max_tokens` strings and brackets.
@@ -208,6 +223,7 @@ def fold_nested(text: str, *, depth: int, max_tokens: int = sys.maxsize) -> tupl
 
 def exceeds_depth(text: str, limit: int) -> bool:
     """Return True if JSON text has more than `limit` levels of nesting."""
+    # Counting the brackets is fast, and rules out most texts before the slower scan.
     return text.count("[") + text.count("{") > limit and measure_depth(text, enough=limit) > limit
 
 
@@ -237,7 +253,12 @@ class _StrictParser:
 
 
 class _JsonbCheckingParser(_StrictParser):
-    """A single-use parser that also detects values that would not survive storage as jsonb."""
+    """A JSON parser that also detects values that jsonb would reject or change. Use a new instance for each payload.
+
+    Attributes:
+        needs_placeholder: The payload has a duplicate key or a very long number, so it cannot be stored as jsonb.
+        changes_number: jsonb can store the payload, but would return one of its numbers in another form.
+    """
 
     def __init__(self) -> None:
         self.needs_placeholder = False
@@ -249,7 +270,7 @@ class _JsonbCheckingParser(_StrictParser):
         return super()._parse_int(digits)
 
     def _parse_float(self, digits: str) -> float:
-        value = float(_parse_exact_number(digits))  # Rejects a number that no handler could be given.
+        value = float(_parse_exact_number(digits))  # Raises now if `decode_payload` would reject the number later.
         exponent = digits.lower().partition("e")[2]
         if len(digits) > _MAX_JSONB_DIGITS or abs(int(exponent or 0)) > _MAX_JSONB_DIGITS:
             self.needs_placeholder = True
@@ -269,7 +290,10 @@ def _reject_constant(name: str) -> Any:
 
 
 def _parse_exact_number(text: str) -> float | Decimal:
-    """Parse a number with a fraction or an exponent. It is a float if the float prints as the same value."""
+    """Parse a JSON number that has a fraction or an exponent, without rounding it.
+
+    Return a float if that prints as the same value, as for "0.1", and otherwise a `Decimal`.
+    """
     value = float(text)
     if repr(value) == text:
         return value
@@ -283,7 +307,10 @@ def _parse_exact_number(text: str) -> float | Decimal:
 
 
 def _parse_metadata_number(text: str) -> float | str:
-    """Headers are text, and are serialized again, so a number that is not a float keeps its digits as a string."""
+    """Parse a number in a message's metadata. Return a float, or the original text if a float would round the number.
+
+    A `Decimal` is not used, because headers are serialized as JSON again later.
+    """
     number = _parse_exact_number(text)
     return number if isinstance(number, float) else text
 
@@ -293,6 +320,7 @@ _EXACT_PARSER = _StrictParser(parse_float=_parse_exact_number)
 
 
 def _iter_strings(value: Any) -> Iterable[str]:
+    """Yield every string in a parsed JSON value, including the keys of objects."""
     stack = [value]
     while stack:
         item = stack.pop()
@@ -315,6 +343,7 @@ def _approximate(value: Any) -> Any:
         return [_approximate(item) for item in value]
     if isinstance(value, float) and abs(value) == float("inf"):
         return "a number out of range"
+    # A decimal digit takes about 10/3 bits, and a bit is log10(2) = 0.30103 digits.
     if isinstance(value, int) and value.bit_length() > _MAX_JSONB_DIGITS * 10 // 3:
         return f"a number of about {round(value.bit_length() * 0.30103):,} digits"
     return value

@@ -1,4 +1,11 @@
-"""The decorators that register handlers, projections and dead-letter hooks, and the registry behind them."""
+"""The decorators that register handlers, projections and dead-letter hooks, and the registry behind them.
+
+`handles`, `on_dead_letter` and `projects` wrap a function and its options in a `Handler`, and add it to `registry`,
+the one `Registry` of the process. The drainer looks there for the function to call for each message.
+
+A message type can have several names, because `rename_type` lets messages that were queued under an old name reach the
+handler of the new name. The registry's lookups therefore accept any name of a type.
+"""
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -21,7 +28,10 @@ MAX_CONCURRENCY = 1000
 
 
 class Unset(Enum):
-    """The default of a limit that falls back to the settings. None cannot be used, because it means no limit."""
+    """The type of `UNSET`, which marks an option that was not given, so that the settings apply.
+
+    None cannot serve this purpose, because for `max_attempts` and `max_delays` it means no limit.
+    """
 
     UNSET = "unset"
 
@@ -45,9 +55,9 @@ class Handler:
 
     Attributes:
         backoff: The delays after the first and later failed attempts. If empty, the settings apply.
-        hook_for: For a dead-letter hook, the watched type.
-        allows_automatic_recovery: If False, the failure of a single allowed attempt is terminal, so no default policy
-            retries it.
+        hook_for: For a dead-letter hook, the message type whose dead letters it receives. Otherwise None.
+        allows_automatic_recovery: If this is False and the message has only one attempt, any error is treated as
+            `Terminal`, so that no default recovery policy runs the handler again.
     """
 
     type: str
@@ -83,7 +93,7 @@ class Handler:
 
     @property
     def location(self) -> tuple[str, int | None]:
-        """The function's name and line number, which stay the same when its module is imported again."""
+        """The function's dotted path and line number, which identify it even after its module is imported again."""
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         return self.name, getattr(code, "co_firstlineno", None)
 
@@ -97,7 +107,10 @@ class Handler:
 
 @dataclass(frozen=True, kw_only=True)
 class Projection:
-    """A function registered with `projects`. The type of its handler is the perspective's name."""
+    """A function that is registered with `projects`, and its options. `projects` describes the attributes.
+
+    `handler` holds the function and the options shared with `handles`. `handler.type` is the perspective's name.
+    """
 
     handler: Handler
     event_types: tuple[str, ...]
@@ -123,6 +136,7 @@ class Projection:
             raise InvalidDeclaration(f"The perspective {self.perspective} {contradiction}")
 
     def _find_contradiction(self) -> str | None:
+        """If the options contradict each other, return the end of the error message "The perspective <name> ..."."""
         if self.is_sequential and self.rewind:
             return "has streams that share data, so one stream cannot be rewound. Replace rewind= with reset=."
         if self.is_sequential and self.handler.concurrency > 1:
@@ -144,17 +158,20 @@ class Projection:
 
     @property
     def is_sequential(self) -> bool:
-        """True if the perspective declares that its streams are not independent."""
+        """True if the perspective applies one event at a time across all streams (`independent_streams=False`)."""
         return self.independent_streams is False
 
 
 class Registry:
-    """Holds one handler per message type and one projection per perspective, and finds them by any of their names.
+    """The handlers, dead-letter hooks and projections that this process has registered.
+
+    Each message type has at most one handler, and each perspective one projection. Lookups also accept former names.
 
     Attributes:
-        renames: The new name of each type that this build has renamed with `rename_type`.
+        renames: `{former name: new name}` for the `rename_type` calls in this build (this version of the code).
         stored_renames: The (former name, new name) pairs of all builds, as last read from the database.
-        perspective_keys: The `Perspective.key` of each projection, by its name, as last read from the database.
+        perspective_keys: The key of each perspective, by its current name, as last read from the database. The key is
+            the perspective's first name, which the tables keep using after a rename.
     """
 
     def __init__(self) -> None:
@@ -170,6 +187,7 @@ class Registry:
         self._handlers[handler.type] = handler
 
     def _reject_conflict(self, handler: Handler, renames: Iterable[tuple[str, str]]) -> None:
+        """Raise `HandlerConflict` if another function handles `handler.type`, or a name that `renames` links to it."""
         for name in _follow_renames([handler.type], renames):
             existing = self._handlers.get(name)
             if existing is not None and existing.location != handler.location:
@@ -190,15 +208,22 @@ class Registry:
         self.renames[former_name] = name
 
     def with_other_names(self, types: Iterable[str]) -> dict[str, str]:
-        """Map each of the types, and each of their former and later names, to the name that was given.
+        """Return a mapping from every known name of the given message types to the name that was passed in.
 
-        Another build's rename is ignored if this build registers both names, because it treats them as two types.
+        For example, after `rename_type("Old", "New")`, passing `["New"]` gives `{"New": "New", "Old": "New"}`.
+
+        Renames that other builds have stored in the database count too, unless this build registers both names and so
+        treats them as two separate types.
         """
         stored_renames = [pair for pair in self.stored_renames if not all(map(self._is_registered, pair))]
         return _follow_renames(types, [*self.renames.items(), *stored_renames])
 
     def get_current_name(self, message_type: str) -> str:
-        """Return this build's name for a type: the newest one that it declares, or else one that it registers."""
+        """Return the name that this build uses for a message type that may have been renamed.
+
+        That is the newest name in this build's `rename_type` calls. Without such a call, it is a name of the type that
+        a handler or projection is registered for, or else `message_type` itself.
+        """
         names = self.with_other_names([message_type])
         newest = [name for name in names if name in self.renames.values() and name not in self.renames]
         if newest:
@@ -221,11 +246,11 @@ class Registry:
         return tuple(self._handlers.values())
 
     def types(self) -> tuple[str, ...]:
-        """Return all names of the message types that have a handler."""
+        """Return the message types that have a handler, including their other names from renames."""
         return tuple(sorted(self.with_other_names(self._handlers)))
 
     def hooked_types(self) -> tuple[str, ...]:
-        """Return all names of the message types that have a dead-letter hook."""
+        """Return the message types that have a dead-letter hook, including their other names from renames."""
         types = [handler.hook_for for handler in self._handlers.values() if handler.hook_for is not None]
         return tuple(sorted(self.with_other_names(types)))
 
@@ -245,7 +270,7 @@ class Registry:
         self._projections[name] = projection
 
     def projection(self, perspective: str) -> Projection | None:
-        """Return the projection that has this key, name or former name."""
+        """Return the projection of the perspective that has this database key, name or former name, or None."""
         for name, key in self.perspective_keys.items():
             if key == perspective:
                 return self._projections.get(name)
@@ -258,7 +283,11 @@ class Registry:
         return tuple(self._projections[name] for name in sorted(self._projections))
 
     def describe_projections(self) -> dict[str, list[str]]:
-        """Return all names of the event types that this process applies, by each known name of their perspective."""
+        """Return `{perspective name: event types}` for the projections of this process.
+
+        Each perspective is listed under its current name, its former names and its database key. The event types
+        include their other names from renames.
+        """
         types_by_name: dict[str, list[str]] = {}
         for projection in self.projections():
             key = self.perspective_keys.get(projection.perspective, projection.perspective)
@@ -277,10 +306,15 @@ class Registry:
 
 
 def _follow_renames(types: Iterable[str], renames: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Map each name that a chain of renames connects to one of the types, in either direction, to that type."""
+    """Return a mapping from each of `types`, and from all its earlier and later names, to that type.
+
+    `renames` has (former name, new name) pairs, which are followed in both directions. With the renames A to B and
+    B to C, the type B gives `{"B": "B", "A": "B", "C": "B"}`.
+    """
     links: list[tuple[str, str]] = []
     for former_name, new_name in renames:
         links += [(former_name, new_name), (new_name, former_name)]
+    # Renaming a type also renames its hook messages, such as "dead_letter:A" to "dead_letter:B".
     links += [(get_hook_type(first), get_hook_type(second)) for first, second in links]
     names = {name: name for name in types}
     while True:
@@ -308,7 +342,7 @@ def handles(
     """Register a function or coroutine function as the handler of a message type.
 
     The handler receives a `Message`. It succeeds by returning and fails by raising. It runs on a worker thread, and
-    handlers of different types may run at the same time.
+    handlers of different types may run at the same time. Define it in the `handlers.py` of an installed app.
 
     Args:
         message_type: The type that was passed to `send`.
@@ -318,8 +352,8 @@ def handles(
         backoff: The delay after a failed attempt, or a list of the delays after the first, second and later failures,
             whose last item repeats. A delay is a number of seconds or a timedelta, greater than 0 and at most 30 days.
             Jitter adds up to 10%. By default, and after a crash, the BACKOFF_* settings apply.
-        time_limit: Seconds per attempt. The default is TIME_LIMIT_SECONDS. An overdue async handler is cancelled. An
-            overdue sync handler cannot be, so its process exits.
+        time_limit: Seconds per attempt. The default is TIME_LIMIT_SECONDS. An async handler that exceeds the limit is
+            cancelled. A sync handler cannot be cancelled, so its process exits.
         atomic: Run the handler in a transaction that also deletes the message, so that its writes to the default
             database happen exactly once. If False, it runs in autocommit mode and must be idempotent.
         batch_commit: Let up to COMMIT_BATCH_SIZE messages share a transaction, each in a savepoint. This is faster,
@@ -329,9 +363,17 @@ def handles(
         after_death: What a stream does after one of its messages is dead-lettered. With "continue", later messages
             run. With "hold", they wait until the dead letter is resolved or the stream is unblocked.
 
+    Returns:
+        A decorator that registers the function and returns it unchanged.
+
     Raises:
         InvalidSetting: An argument is invalid, or the function is a generator.
         HandlerConflict: The type already has another handler.
+
+    Example:
+        @handles("payments.ChargeCard", max_attempts=5, time_limit=60)
+        def charge_card(message):
+            gateway.charge(message.payload["order_id"], idempotency_key=message.id)
     """
 
     def register(function: HandlerFunction) -> HandlerFunction:
@@ -362,11 +404,33 @@ def on_dead_letter(
     atomic: bool = True,
     concurrency: int = 1,
 ) -> Callable[[HookFunction], HookFunction]:
-    """Register a hook that receives a `DeadLetter` each time a message of a type is dead-lettered.
+    """Register a hook: a function that receives a `DeadLetter` each time a message of a type is dead-lettered.
 
-    The transaction that moves the message also stores an inbox message of the type `dead_letter:<message_type>`, and
-    the hook handles that message. It is therefore retried, and can be dead-lettered, like any other handler. The
-    arguments and errors are those of `handles`.
+    The transaction that creates the dead letter also stores an inbox message of the type `dead_letter:<message_type>`,
+    and the hook handles that message. The hook is therefore retried, and can be dead-lettered, like any other handler.
+    It runs again if the message fails again after a recovery, so it should be idempotent.
+
+    Args:
+        message_type: The type of the messages whose dead letters the hook receives.
+        max_attempts: Failed attempts of the hook after which its own message is dead-lettered. None means no limit.
+            The default is the MAX_ATTEMPTS setting.
+        max_delays: How often the hook may raise `Delay`. None means no limit. The default is MAX_DELAYS.
+        time_limit: Seconds per attempt. The default is TIME_LIMIT_SECONDS.
+        atomic: Run the hook in the transaction that deletes its message. If False, it runs in autocommit mode.
+        concurrency: How many calls of the hook one process may run at once.
+
+    Returns:
+        A decorator that registers the function and returns it unchanged.
+
+    Raises:
+        InvalidSetting: An argument is invalid, or the function is a generator.
+        HandlerConflict: The type already has another hook.
+
+    Example:
+        @on_dead_letter("payments.ChargeCard")
+        def mark_payment_failed(letter):
+            if not letter.is_recovery_scheduled:
+                Order.objects.filter(pk=letter.payload["order_id"], status="new").update(status="payment_failed")
     """
     _check_name("type", message_type, MAX_HOOKED_TYPE_LENGTH)
 
@@ -403,32 +467,51 @@ def projects(
     rewind: Callable[[UUID], object] | None = None,
     reset: Callable[[], object] | None = None,
 ) -> Callable[[HandlerFunction], HandlerFunction]:
-    """Register a function that applies events to a perspective (a projection, or read model).
+    """Register a projection: a function that applies events to a perspective (a read model).
 
     The function receives each event as a `Message`, in version order within its stream. Its writes commit together
-    with the perspective's cursor. Arguments that are not listed here are those of `handles`.
+    with the perspective's position in that stream, so each event is applied once.
 
     Args:
-        perspective: The perspective's name.
-        event_types: The types of event to apply.
+        perspective: The perspective's name, up to 100 characters.
+        event_types: The types of event to apply. At least one is required.
         independent_streams: True if an event reads and writes only the data of its own stream, so that streams can run
-            in parallel. With False, the perspective is sequential: it applies one event at a time, and never before an
-            event that had committed when this one was appended. If omitted, streams run in parallel and a check warns.
-        start: With "beginning", workers apply the existing events to a new perspective. With "now", it starts at the
-            events that are appended after its first deploy, and so do its rebuilds.
-        former_names: The names that the perspective had in earlier builds. It keeps their cursors, queue and letters.
-        after_death: By default, a dead-lettered event blocks its stream. With "continue", later events are applied,
-            and recovering the event requires `commutative`, `rewind` or `reset`.
-        commutative: Events may be applied in any order.
+            in parallel. False if streams share data, such as a daily total. The perspective then applies one event at
+            a time, and an event that had committed before another was appended is applied first. If the argument is
+            omitted, streams run in parallel and a system check warns.
+        start: With "beginning", workers apply the existing events to a new perspective. With "now", the perspective
+            only ever receives the events that are appended after its first deploy, even in a rebuild.
+        former_names: The names that the perspective had in earlier builds. It keeps the positions, queued events and
+            dead letters that it had under those names.
+        max_attempts: Failed attempts after which an event is dead-lettered. None means no limit. The default is the
+            MAX_ATTEMPTS setting.
+        max_delays: How often the function may raise `Delay`. None means no limit. The default is MAX_DELAYS.
+        time_limit: Seconds per attempt. The default is TIME_LIMIT_SECONDS.
+        batch_commit: Let up to COMMIT_BATCH_SIZE events share a transaction, as in `handles`.
+        concurrency: How many events, of different streams, one process may apply at once.
+        after_death: With "hold", a dead-lettered event blocks its stream. With "continue", later events are applied,
+            and recovering the failed event then requires `commutative`, `rewind` or `reset`.
+        commutative: True if applying the events in any order gives the same result.
         rewind: A function that takes a stream ID and deletes the perspective's data for that stream. It is called
             before the stream's events are applied again, by a recovery or a rebuild.
-        reset: A function that deletes all of the perspective's data. A whole rebuild calls it, or without it, calls
-            `rewind` for every stream.
+        reset: A function that deletes all of the perspective's data. It is called before the whole perspective is
+            rebuilt. If it is omitted, the rebuild calls `rewind` for every stream. Requires `independent_streams`
+            to be given.
+
+    Returns:
+        A decorator that registers the function and returns it unchanged.
 
     Raises:
-        InvalidSetting: An argument is invalid.
+        InvalidSetting: An argument is invalid, or the function is a generator.
         InvalidDeclaration: The arguments contradict each other, or another perspective uses one of the names.
         HandlerConflict: The perspective already has another function.
+
+    Example:
+        @projects("totals", "orders.LineAdded", independent_streams=True)
+        def update_total(event):
+            total, _ = OrderTotal.objects.get_or_create(stream_id=event.meta.stream_id, defaults={"cents": 0})
+            total.cents += event.payload["cents"]
+            total.save()
     """
     if isinstance(former_names, str):
         raise InvalidSetting("former_names", former_names, "a list of names")
@@ -464,13 +547,20 @@ def rename_type(former_name: str, name: str) -> None:
     """Declare that a message or event type has a new name. Call it in a `handlers` module.
 
     Handlers, hooks and projections then receive the messages of both names. Handlers and projections see the name that
-    they registered as `message.type`, and `read_stream` gives the new name. The rename is stored, so it also applies to
-    a build that is rolled back.
+    they registered as `message.type`, and `read_stream` gives the new name. The rename is stored in the database, so
+    it still applies after a rollback to an older build.
+
+    Args:
+        former_name: The name that the type had before.
+        name: The new name.
 
     Raises:
         InvalidSetting: A name is invalid.
         InvalidDeclaration: The former name already has another new name, or the renames form a cycle.
         HandlerConflict: The two names have different handlers.
+
+    Example:
+        rename_type("billing.ChargeCard", "payments.ChargeCard")
     """
     _check_name("former name", former_name, MAX_NAME_LENGTH)
     _check_name("type", name, MAX_NAME_LENGTH)

@@ -1,4 +1,8 @@
-"""Names of the sources, which are the tables that hold waiting messages, and of the queues within them."""
+"""The names of sources and queues, and the special values that their rows can have.
+
+A *source* is one of the three tables of waiting messages. The inbox and the outbox are one *queue* each, whereas the
+table of perspective events has a separate queue for each perspective (read model).
+"""
 
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -10,12 +14,18 @@ BROKER = "broker"
 SOURCES = (INBOX, OUTBOX, PERSPECTIVES)
 
 STOPPED_UNTIL = datetime(9000, 1, 1, tzinfo=UTC)
-"""The due time of a message that an operator has stopped."""
+"""The due time of a message that an operator has stopped. It is so far in the future that no drainer claims it."""
 CATCHING_UP = 8
-"""The flag, in the `status` of a queued event, which says that a catch-up has queued it. Its letter keeps the flag."""
+"""A bit in the `status` column of a queued event, which the projection sees as `meta.is_replay`.
+
+It marks an old event that was queued so that a new or rebuilt perspective can catch up. A dead letter keeps the bit.
+"""
 
 ALL_STREAMS = UUID("ffffffff-ffff-ffff-ffff-ffffffffffff")
-"""The `stream_id` under which a sequential perspective queues, blocks and dead-letters the events of every stream."""
+"""The `stream_id` under which all events of a perspective with `independent_streams=False` are queued.
+
+Sharing one stream makes the events run one at a time, and lets one dead letter block all of them.
+"""
 SHORT_NAMES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspectives"}
 """The names of the sources in settings and on the command line."""
 
@@ -28,12 +38,15 @@ class Queue(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The queue's name in `wh_streams`."""
+        """The queue's name in the table `wh_streams`, such as "wh_inbox" or "wh_perspective_events:totals"."""
         return self.source if self.perspective is None else f"{self.source}:{self.perspective}"
 
     @property
     def is_known(self) -> bool:
-        """True if drainers can claim from this queue. A dead letter can come from another source."""
+        """True if this is the inbox, the outbox or the queue of a named perspective.
+
+        It is False for a `Queue` built from a dead letter that came from elsewhere, such as a broker or a connector.
+        """
         return self.source in SOURCES and (self.source == PERSPECTIVES) == bool(self.perspective)
 
     @classmethod

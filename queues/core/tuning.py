@@ -1,16 +1,19 @@
-"""The sizes and times of batches."""
+"""Fixed limits on the size and duration of batches. They are not settings.
+
+A *claim* is the batch of messages that a drainer (the message loop in a worker) takes from a queue at once.
+"""
 
 CLAIM_BATCH = 500
 """The maximum number of messages per claim."""
 CLAIM_PER_STREAM = 50
 """The maximum number of messages of one stream per claim."""
 CLAIM_BYTES = 16 * 1024 * 1024
-"""The maximum size of the bodies that are loaded with a claim. Large bodies are loaded one at a time."""
+"""The maximum total size of the payloads that are loaded with a claim. Large payloads are loaded one at a time."""
 RELEASE_UNSTARTED_SECONDS = 1
 """Claimed messages that have not started within this time are released to other drainers."""
 COMMIT_BATCH_MS = 50
-"""With `batch_commit`, no further message joins a transaction after this time."""
+"""For handlers with `batch_commit=True`: once a shared transaction is this old, no further message joins it."""
 WAKEUP_DEBOUNCE_MS = 100
-"""A process sends at most one wake-up per source in this time."""
+"""The minimum interval between a process's wake-ups (Celery tasks that start a drain) for the same source."""
 RECEIVE_BATCH = 100
-"""Broker messages that `queues receive` stores and acknowledges at a time."""
+"""The maximum number of broker messages that the command `queues receive` stores and acknowledges at a time."""

@@ -1,6 +1,10 @@
-"""Helpers for testing a project's handlers, projections and dead-letter hooks.
+"""Helpers for testing a project's handlers, projections and dead-letter hooks, without Celery or a broker.
 
-The public names are in this file. The `replay` command also uses `replaying` and `rollback`.
+- `run`, `apply` and `run_hook` call one handler, projection or hook directly.
+- `drain`, defined in `flows`, delivers the messages that a test has queued, and those that their handlers send.
+- `replay` runs the code of a dead letter that was downloaded from the dashboard.
+
+The modules `replaying` and `rollback` are internal. They find the code for a downloaded letter, and undo its writes.
 """
 
 import json
@@ -40,12 +44,29 @@ def run(
     delays: int = 0,
     message_id: UUID | None = None,
 ) -> object:
-    """Call a type's handler, without a queue, and return its result. Its exceptions propagate.
+    """Call the handler of a message type directly, without a queue.
 
-    The payload is encoded and decoded, so the handler sees the same values as in production.
+    The payload is encoded and decoded, so the handler sees the same values as in production. The handler's exceptions
+    propagate to the test, and its database writes are not rolled back.
+
+    Args:
+        message_type: The type that the handler is registered for.
+        payload: The payload, as accepted by `send`.
+        headers: The value of `message.headers`.
+        attempts: The value of `message.meta.attempts`, which is 1 for the first attempt.
+        delays: The value of `message.meta.delays`: how many times the handler has already raised `Delay`.
+        message_id: The value of `message.id`. By default, a new UUID.
+
+    Returns:
+        The handler's return value. An async handler is awaited.
 
     Raises:
         NoHandler: No handler is registered for the type.
+        InvalidMessage: The payload cannot be encoded.
+
+    Example:
+        with pytest.raises(Terminal):
+            testing.run("payments.ChargeCard", {"order_id": declined_order.pk})
     """
     handler = registry.get(message_type)
     if handler is None or handler.hook_for is not None:
@@ -63,10 +84,29 @@ def apply(
     version: int = 1,
     headers: Mapping[str, str] | None = None,
 ) -> object:
-    """Call a perspective's projection with one event, like `run`. The cursor is neither read nor advanced.
+    """Call a perspective's projection (its `@projects` function) directly with one event.
+
+    The event is not stored, and the perspective's position in the stream is neither read nor advanced. The
+    projection's exceptions propagate to the test.
+
+    Args:
+        perspective: The perspective's name.
+        event_type: One of the event types that the projection is registered for.
+        data: The payload, as accepted by `append_event`.
+        stream: The name or ID of the event's stream.
+        version: The event's number within its stream, starting at 1.
+        headers: The value of `event.headers`.
+
+    Returns:
+        The projection's return value.
 
     Raises:
         NoHandler: No projection applies this type of event to the perspective.
+        InvalidMessage: `data` cannot be encoded.
+
+    Example:
+        testing.apply("totals", "orders.LineAdded", {"cents": 700}, stream="order-1042")
+        assert OrderTotal.objects.get().cents == 700
     """
     projection = registry.projection(perspective)
     applied_types = registry.with_other_names(projection.event_types) if projection else {}
@@ -90,12 +130,33 @@ def run_hook(
     attempts: int = 1,
     delays: int = 0,
 ) -> object:
-    """Call a type's dead-letter hook, like `run`, as if a message with this payload had been dead-lettered.
+    """Call the `@on_dead_letter` hook of a message type directly, as if a message had been dead-lettered.
 
-    `attempts` and `delays` are those of the hook. The other arguments describe the dead letter.
+    No dead letter is stored. The hook's exceptions propagate to the test.
+
+    Args:
+        message_type: The type that the hook is registered for.
+        payload: The payload of the failed message, which the hook reads as `letter.payload`.
+        failure: The value of `letter.failure`. `queues.attribution(exception)` builds one from an exception.
+        cause: The value of `letter.cause`: why the message was dead-lettered.
+        reason: The value of `letter.reason`: the category of the error.
+        headers: The value of `letter.headers`.
+        occurrence_count: How many times the message has been dead-lettered, including this time.
+        is_recovery_scheduled: True to simulate a letter that a policy is going to send again.
+        attempts: The attempt number of the hook call itself (`letter.meta.attempts`), not of the failed message.
+        delays: How many times the hook has already raised `Delay` (`letter.meta.delays`).
+
+    Returns:
+        The hook's return value.
 
     Raises:
         NoHandler: No hook is registered for the type.
+        InvalidMessage: The payload cannot be encoded.
+
+    Example:
+        testing.run_hook("payments.ChargeCard", {"order_id": order.pk})
+        order.refresh_from_db()
+        assert order.status == "payment_failed"
     """
     handler = registry.get(get_hook_type(message_type))
     if handler is None or handler.hook_for is None:
@@ -130,10 +191,30 @@ def replay(
     by_position: bool = False,
     accept_logged_errors: bool = False,
 ) -> object:
-    """Call the handler, projection or Celery task of an exported dead letter, and return its result.
+    """Call the handler, projection or Celery task of a dead letter that was downloaded from the dashboard.
 
-    The arguments and errors are those of `deadletters.client.testing.replay`. Unlike `dead_letters replay`, this leaves
-    database writes in place, for the test to check.
+    The code's exceptions propagate, so the test fails until the bug is fixed. Unlike the command `dead_letters replay`,
+    this function leaves database writes in place, for the test to check.
+
+    Args:
+        path: The downloaded JSON or JSON Lines file.
+        letter: The ID of the letter, if the file has several.
+        payload: The path of a download of the unmasked payload, to use instead of the masked payload in `path`.
+        allow_pickle: For a Celery task, allow unpickling that download, which can run any code.
+        by_position: For a Celery task, pass the arguments as they were sent, even if its parameters have changed.
+        accept_logged_errors: For a Celery task, return the result even if the task logs an error.
+
+    Returns:
+        The return value of the handler, projection or task.
+
+    Raises:
+        CannotReplay: A file is invalid, or the call needs `allow_pickle` or `by_position`. Also raised if the code
+            succeeds although its input has masked values, because that does not prove that the bug is fixed.
+        NoHandler: The project does not have the letter's handler, projection or task.
+
+    Example:
+        def test_order_1042_is_charged():
+            testing.replay("tests/letter.json")
     """
     export = read_export(path, letter, payload)
     return prepare_replay(
@@ -144,6 +225,7 @@ def replay(
 def _build_message(
     handler: Handler, source: str, message_type: str, payload: Any, *, attempts: int = 1, delays: int = 0
 ) -> Message:
+    """Build the `Message` that a drainer would pass to `handler`, with the payload encoded and decoded again."""
     limits = conf().payload_limits()
     encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
     meta = MessageMeta(

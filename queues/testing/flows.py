@@ -1,4 +1,8 @@
-"""Run a flow of messages through the queues in a test. Projects import these names from `queues.testing`."""
+"""`testing.drain`, which delivers queued messages during a test, and the report that it returns.
+
+A *flow* is a message together with all the messages that result from handling it. `drain` runs the production drainer
+on the test's thread until the flow ends. Projects import the public names from `queues.testing`.
+"""
 
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -46,7 +50,7 @@ class Published:
 
 @dataclass(frozen=True, kw_only=True)
 class Failed:
-    """A failed attempt.
+    """One failed attempt during `drain`, as listed in `FlowReport.failures`.
 
     Attributes:
         type: The type of the message or event.
@@ -66,8 +70,9 @@ class FlowReport(DrainReport):
     Attributes:
         failures: The failed attempts, in order.
         published: The messages that would have been published, in the order of delivery.
-        unhandled: The types of queued messages without a handler or a route, and of events that their perspective
-            does not apply, or cannot apply because it is waiting to catch up.
+        unhandled: The types that are still queued because nothing can process them. These are inbox messages without
+            a handler, outbox messages without a route, and events whose perspective has no projection for them or is
+            still waiting to apply older events.
     """
 
     failures: list[Failed] = field(default_factory=list)
@@ -76,29 +81,40 @@ class FlowReport(DrainReport):
 
 
 def drain(source: str | None = None, *, skip_delays: bool = False, max_deliveries: int = 1000) -> FlowReport:
-    """Deliver messages until none is due, on the test's thread and inside its transaction, if it has one.
+    """Deliver queued messages until none is due, including the messages that their handlers send.
 
-    Errors of handlers are recorded as they are in production, not raised. They are also written to standard error,
-    which pytest shows if the test fails, whichever assertion fails and however logging is configured.
+    Handlers run on the test's thread and inside its transaction, if it has one. Their errors are recorded as in
+    production, not raised. The errors are also written to standard error, so that pytest shows them if the test fails.
 
     Outbox messages are collected in the report instead of being published, unless they are routed to the inbox. No
-    wake-ups are sent.
+    Celery tasks are sent to wake workers.
 
     Args:
         source: "wh_inbox", "wh_outbox" or "wh_perspective_events". By default, all three.
-        skip_delays: Also deliver delayed messages and retries, in due order. Stopped and paused messages still wait.
-        max_deliveries: A flow with more deliveries is considered endless. Each attempt counts.
+        skip_delays: Also deliver delayed messages and retries, in the order in which they become due. Messages that an
+            operator has stopped or paused still wait.
+        max_deliveries: The number of attempts after which the messages are assumed to be in an endless loop.
+
+    Returns:
+        A `FlowReport` with the counts by outcome, the failed attempts and the collected outbox messages.
 
     Raises:
-        AssertionError: The flow is endless, or a handler exceeded its time limit. A sync handler is not interrupted.
+        AssertionError: `max_deliveries` was exceeded, or a handler exceeded its time limit. A sync handler is not
+            interrupted, so its time limit is reported only after it returns.
         ValueError: The source is unknown.
         ImproperlyConfigured: The default database is not PostgreSQL.
+
+    Example:
+        send("payments.ChargeCard", {"order_id": order.pk})
+        report = testing.drain()
+        assert report.counts == {"success": 1}
     """
     require_postgresql()
     sources = SOURCES if source is None else (source,)
     report = FlowReport()
     with wakeups.suppressed(), routes.diverted_to(_CollectingTransport(report.published)), _collect_failures(report):
-        while True:  # Each round uses up a delay, and only deliveries create new ones.
+        # The loop ends: each round skips one delay, only a delivery can add a delay, and deliveries are limited.
+        while True:
             started_at = database_now()
             results = drain_inline(*sources, limit=max_deliveries - report.messages)
             if results.timeouts:
@@ -120,7 +136,10 @@ def drain(source: str | None = None, *, skip_delays: bool = False, max_deliverie
 
 @contextmanager
 def _collect_failures(report: FlowReport) -> Iterator[None]:
-    """Add failed attempts to the report. Afterwards, write each distinct one and the unhandled types to stderr."""
+    """Add the attempts that fail inside the block to `report.failures`.
+
+    When the block ends, write each distinct error and each unhandled message type to standard error.
+    """
 
     def add(result: Result, failure: Failure) -> None:
         message_type = result.delivery.event_type or result.delivery.row.message_type
@@ -138,6 +157,8 @@ def _collect_failures(report: FlowReport) -> Iterator[None]:
 
 @dataclass
 class _CollectingTransport:
+    """An outbox transport that appends messages to a list instead of sending them to a broker."""
+
     atomic: ClassVar[bool] = False
     published: list[Published]
 
@@ -155,7 +176,7 @@ class _CollectingTransport:
 
 
 class _Backlog(NamedTuple):
-    """The messages of one type in one queue."""
+    """The messages of one type that are still in one queue. `is_handled` is False if nothing can process them."""
 
     type: str
     rows: QuerySet[Any]
@@ -163,6 +184,7 @@ class _Backlog(NamedTuple):
 
 
 def _list_backlogs(source: str) -> list[_Backlog]:
+    """Return the messages that are still queued in a source, grouped by type, and by destination or perspective."""
     if source == PERSPECTIVES:
         return _list_event_backlogs()
     if source == OUTBOX:
@@ -181,6 +203,7 @@ def _list_backlogs(source: str) -> list[_Backlog]:
 
 
 def _list_event_backlogs() -> list[_Backlog]:
+    """Return the events that are still queued, grouped by perspective and event type."""
     stored_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
     rows = PerspectiveEvent.objects.annotate(type=stored_type).filter(processed_at=None, type__isnull=False)
     running = set(Perspective.objects.filter(stage=Stage.RUNNING).values_list("key", flat=True))
@@ -190,6 +213,7 @@ def _list_event_backlogs() -> list[_Backlog]:
         projection = registry.projection(perspective)
         is_handled = False
         if projection and perspective in running:
+            # The drainer removes an event to whose type the perspective no longer subscribes, which counts as handled.
             is_discarded = name not in subscribed[perspective]
             is_handled = is_discarded or name in registry.with_other_names(projection.event_types)
         backlogs.append(_Backlog(name, rows.filter(perspective_name=perspective, type=name), is_handled))
@@ -197,10 +221,12 @@ def _list_event_backlogs() -> list[_Backlog]:
 
 
 def _skip_next_delay(backlogs: Sequence[_Backlog], *, after: datetime) -> bool:
-    """Make the first message due that was not yet due at `after`. Return False if there is none.
+    """Simulate the passing of time until the next delayed message is due. Return False if no message is delayed.
 
-    All delays shrink by the same amount, so they keep their order with the delays that handlers request later.
-    Unhandled types are left out, because the drainer would postpone an unhandled event again each time.
+    A message is delayed if it is due later than `after`. All such messages move forward by the same amount, so they
+    keep their order relative to each other and to the delays that handlers request later.
+
+    Types that nothing handles are left out, because the drainer would only postpone such an event again each time.
     """
     delayed = [
         backlog.rows.filter(scheduled_for__gt=after, scheduled_for__lt=STOPPED_UNTIL)

@@ -1,4 +1,8 @@
-"""Find the handler, projection or Celery task of an exported dead letter in a Django project."""
+"""Prepare a *replay*: running the code of a downloaded dead letter on a developer's machine.
+
+The downloaded file is read into an `Export`. This module finds the letter's handler, hook, projection or Celery task in
+the Django project, rebuilds its argument, and returns a `Replay` that is ready to run.
+"""
 
 from celery import current_app
 from django.utils.module_loading import autodiscover_modules
@@ -18,7 +22,17 @@ from queues.drainer.dispatch import get_time_limit
 
 
 def prepare_replay(export: Export, **task_options: bool) -> Replay:
-    """Return the call that an export is for. The options and errors are those of `prepare_task`."""
+    """Return a `Replay` that calls the Celery task, handler, hook or projection of a downloaded dead letter.
+
+    Args:
+        export: The downloaded letter.
+        task_options: `allow_pickle`, `by_position` and `accept_logged_errors`, as in `queues.testing.replay`. They
+            apply only to Celery tasks.
+
+    Raises:
+        CannotReplay: The payload cannot be read, or cannot be passed to the task with these options.
+        NoHandler: The project does not have the letter's code.
+    """
     if not export.has_task:
         return _prepare_handler(export)
     autodiscover_modules("tasks")
@@ -26,19 +40,23 @@ def prepare_replay(export: Export, **task_options: bool) -> Replay:
 
 
 def _prepare_handler(export: Export) -> Replay:
-    """Return the call of an inbox handler, a hook or a projection, whose cursor is left alone."""
+    """Return a `Replay` that calls an inbox handler, a hook or a projection with the letter's message.
+
+    A projection is called directly, so the perspective's stored position in the stream does not change.
+    """
     letter = export.letter
     body = export.body
     perspective = letter.get("perspective")
     source = PERSPECTIVES if perspective else INBOX
     handler, name = _find_handler(letter["type"], perspective)
     try:
-        if body is None:
+        if body is None:  # No unmasked payload was downloaded, so take the JSON bytes of the masked one.
             _, body = parse_members(export.text, limits=PayloadLimits(max_depth=MAX_DEPTH))["payload"]
         payload = decode_payload(None, body, limits=conf().payload_limits())
     except PayloadUnreadable as error:
         raise CannotReplay(f"The payload cannot be read: {error}.") from error
 
+    # The first delivery is cycle 1, and each recovery starts the next. Only a recovery has a `dead_letter_id`.
     cycle = letter.get("times_dead_lettered") or 1
     meta = MessageMeta(
         attempts=max(letter["attempts"], 1),
@@ -72,7 +90,13 @@ def _prepare_handler(export: Export) -> Replay:
 
 
 def _find_handler(name: str, perspective: str | None) -> tuple[Handler, str]:
-    """Return the handler of a message type, and the name under which it knows that type. Raises NoHandler."""
+    """Return the handler or projection for the type `name`, and the type name that it was registered with.
+
+    The two names differ if the type has been renamed with `rename_type`.
+
+    Raises:
+        NoHandler: No function is registered for the type.
+    """
     if perspective:
         projection = registry.projection(perspective)
         applied_types = registry.with_other_names(projection.event_types) if projection else {}

@@ -1,4 +1,9 @@
-"""Roll back everything that a block writes through Django's database connections."""
+"""Roll back everything that a block of code writes through Django's database connections.
+
+A *replay* runs the code of a downloaded dead letter on a developer's machine, and should leave the database unchanged.
+`roll_back_writes` therefore opens a transaction on every connection and blocks attempts to commit it. For code that
+expects autocommit mode, `_AutocommitEmulation` keeps that transaction usable after a failed query.
+"""
 
 import re
 from collections.abc import Callable, Iterator
@@ -10,23 +15,33 @@ from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transacti
 from django.db.backends.signals import connection_created
 
 _COMMIT = re.compile(r"\s*(COMMIT|END|ROLLBACK(?!\s+TO)|ABORT)\b", re.IGNORECASE)
+"""Matches a statement that ends the transaction, such as "COMMIT" or "ROLLBACK", but not "ROLLBACK TO s1"."""
 _FAIL_ON_COMMIT = "DECLARE replay CURSOR WITH HOLD FOR SELECT current_setting('A replay cannot commit.')"
-"""PostgreSQL runs this query when the transaction commits, and it fails. That covers commits that `_COMMIT` misses."""
+"""Makes any commit fail, including one that `_COMMIT` does not match.
+
+PostgreSQL runs the query of a WITH HOLD cursor when the transaction commits. This query asks for a setting that does
+not exist, so it fails with an error that quotes the sentence.
+"""
 _SAVEPOINT = re.compile(
     r"\s*(?P<command>SAVEPOINT|RELEASE|ROLLBACK\s+TO)\s+(?:SAVEPOINT\s+)?\W?(?P<name>\w+)", re.IGNORECASE
 )
+"""Matches statements such as `SAVEPOINT "s1"`, `RELEASE SAVEPOINT s1` and `ROLLBACK TO s1`."""
 
 
 @contextmanager
 def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
-    """Run a block in one transaction for each database and thread, and commit none. `on_commit()` has no effect.
+    """Run a block with every database connection in a transaction, and roll all of them back afterwards.
+
+    This includes connections that other threads open during the block. `on_commit()` callbacks never run, and Django
+    refuses `atomic(durable=True)` inside the block.
 
     Args:
-        is_atomic: The block expects a transaction on the default database. Otherwise it expects autocommit mode, in
-            which it can continue after a failed query. Django refuses `atomic(durable=True)` in both cases.
+        is_atomic: True if the block expects to run in a transaction on the default database. False if it expects
+            autocommit mode, in which it can continue after a failed query.
     """
 
     def begin(connection: Any) -> Any:
+        """Open a transaction that cannot be committed, and return its entered `atomic` context manager."""
         expects_transaction = is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in thread_connections
         atomic = transaction.atomic(connection.alias)
         atomic.__enter__()
@@ -39,14 +54,17 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
         return atomic
 
     def on_connect(connection: Any, **_: Any) -> None:
+        """Start a transaction on a connection that is opened during the block, for example by another thread."""
         if connections[connection.alias] is connection:
             begin(connection)
-            stack.callback(connection.connection.close)  # Only its own thread could leave the atomic block.
+            # Only the connection's own thread could leave the atomic block, so roll back by closing the connection.
+            stack.callback(connection.connection.close)
 
     thread_connections = connections.all()
     with ExitStack() as stack:
         for connection in thread_connections:
-            with suppress(OperationalError, ImproperlyConfigured):  # If it comes back, `on_connect` covers it.
+            # Skip a database that is unavailable. If the block connects to it later, `on_connect` covers it.
+            with suppress(OperationalError, ImproperlyConfigured):
                 stack.push(begin(connection))
                 stack.callback(transaction.set_rollback, True, connection.alias)
         connection_created.connect(on_connect)
@@ -55,7 +73,7 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
 
 
 def check_deferred_constraints() -> None:
-    """Raise the error that committing this thread's PostgreSQL transactions would raise."""
+    """Check the deferred constraints of this thread's open PostgreSQL transactions, as a commit would."""
     for connection in connections.all(initialized_only=True):
         if connection.vendor == "postgresql" and connection.in_atomic_block and not connection.closed_in_transaction:
             connection.check_constraints()
@@ -68,9 +86,11 @@ def _refuse_commit(execute: Callable[..., Any], sql: Any, params: Any, many: boo
 
 
 class _AutocommitEmulation:
-    """An execute wrapper that lets a query fail on its own, unless the block has an open savepoint.
+    """A Django execute wrapper that imitates autocommit mode: a failed query does not abort the open transaction.
 
-    The block's own transactions are savepoints here. Django has no public list of them, so this follows its statements.
+    It wraps each query in a savepoint, except inside the replayed code's own `atomic()` blocks, where a failure must
+    abort the block as usual. Those blocks are savepoints too, because a transaction is already open. Django has no
+    public list of open savepoints, so this class tracks them by reading the SQL statements.
     """
 
     def __init__(self) -> None:
