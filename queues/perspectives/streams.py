@@ -73,9 +73,15 @@ def append_event(
         headers: Text values that projections receive as `message.headers`.
         event_id: Makes the call idempotent. If the stream already has this event, its version is returned.
 
+    Returns:
+        An `Appended` with the event's ID and its version, which counts from 1 within the stream.
+
     Raises:
         VersionConflict: The stream is not at `expected_version`.
         InvalidMessage: An argument is invalid, or `event_id` belongs to another stream.
+
+    Example:
+        append_event("order-1042", "orders.LineAdded", {"cents": 5000}, expected_version=0)
     """
     if stream is None:
         raise InvalidMessage("an event needs a stream")

@@ -153,6 +153,14 @@ def detail(exc: E, mapping: Mapping[str, Any]) -> E:
 def attributed(*subjects: Subject, **values: Any) -> AbstractContextManager[None, None]:
     """Return a context manager that attaches subjects and detail to any exception raised in its block.
 
+    Args:
+        subjects: The entities that a failure would affect. Operators can search for dead letters by subject.
+        values: Diagnostic values to store with the error. A value named `error_fingerprint` replaces the automatic
+            grouping: letters with the same value share a group.
+
+    Returns:
+        The context manager. It raises nothing itself, and lets the block's exception propagate.
+
     Example:
         with attributed(Subject("order", order.pk), gateway="acme"):
             charge(order)
