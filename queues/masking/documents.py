@@ -75,7 +75,8 @@ class Masked(str):
 
     def __new__(cls, text: str, original: Any = None, *, is_by_position: bool = False) -> Self:
         masked = super().__new__(cls, text)
-        masked.original, masked.is_by_position = original, is_by_position
+        masked.original = original
+        masked.is_by_position = is_by_position
         return masked
 
 
@@ -120,8 +121,10 @@ class MaskedJSON:
             if isinstance(value, Masked) and not isinstance(value.original, Gap):
                 yield pointer, value
             elif isinstance(value, dict | list):
-                for key, child in value.items() if isinstance(value, dict) else enumerate(value):
-                    if len(child_pointer := join_pointer(pointer, str(key))) <= max_pointer:
+                children = value.items() if isinstance(value, dict) else enumerate(value)
+                for key, child in children:
+                    child_pointer = join_pointer(pointer, str(key))
+                    if len(child_pointer) <= max_pointer:
                         yield from visit(child, child_pointer)
 
         return visit(self.value, "")
@@ -149,7 +152,7 @@ def mask_json(
         return MaskedJSON(None, _REASONS[gap])
     if isinstance(value, Gap):
         return MaskedJSON(None, _REASONS[value])
-    walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES, budget=Budget(max_steps), only=only)
+    walker = _Walker(characters_left=MAX_CHARACTERS, values_left=MAX_VALUES, budget=Budget(max_steps), only=only)
     masked = walker.visit_payload(value, parameters)
     return MaskedJSON(masked, _REASONS[gap or walker.hidden_reason], secrets=walker.secrets)
 
@@ -160,7 +163,8 @@ def mask(value: Any, parameters: str = "") -> Any:
     Objects become dicts with the same number and order of members. A key that would repeat an earlier one gets a
     suffix such as " (2)". NUL and lone surrogates are escaped. For `parameters`, see `mask_json`.
     """
-    return _Walker(characters=sys.maxsize, values=sys.maxsize, budget=Budget()).visit_payload(value, parameters)
+    walker = _Walker(characters_left=sys.maxsize, values_left=sys.maxsize, budget=Budget())
+    return walker.visit_payload(value, parameters)
 
 
 @dataclass(kw_only=True)
@@ -178,12 +182,12 @@ class _Walker:
         masks_unnamed: The task was unregistered, so any positional string without a name may be a secret.
     """
 
-    characters: int
-    values: int
+    characters_left: int
+    values_left: int
     budget: Budget
     only: Set[str] | None = None
     masked_keys: dict[str, str] = field(default_factory=dict)
-    masks: int = 0
+    mask_count: int = 0
     secrets: list[Masked] = field(default_factory=list)
     escape_level: int = 0
     hidden_reason: Gap | None = None
@@ -197,15 +201,24 @@ class _Walker:
             self.masks_unnamed = parameters.endswith(UNREGISTERED)
             if self.masks_unnamed:
                 self.mark_unnamed(call, parameters)
-            self.mark_hidden(call, set(parameters.partition(HIDDEN)[2].partition(BUILD_SEPARATOR)[0].split()))
-            for text in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS + 1):
-                self.mark_arguments(call, text)
-                for task, names in get_linked_parameters(text).items():
+            _, _, after_marker = parameters.partition(HIDDEN)
+            hidden_arguments, _, _ = after_marker.partition(BUILD_SEPARATOR)
+            self.mark_hidden(call, set(hidden_arguments.split()))
+            for build_parameters in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS + 1):
+                self.mark_arguments(call, build_parameters)
+                for task, names in get_linked_parameters(build_parameters).items():
                     self.linked_parameters.setdefault(task, []).append(names)
-        if {"dead_letter_id", "occurrence_count", "failure"} <= (members := dict(_get_pairs(payload))).keys():
+        members = dict(_get_pairs(payload))
+        is_hook_message = {"dead_letter_id", "occurrence_count", "failure"} <= members.keys()
+        if is_hook_message:
             # The message of a dead-letter hook copies an error, which can quote the secrets of another payload.
             self.secret_arguments[id(members["failure"])] = members["failure"], {"text", "detail"}
         return self.visit(payload)
+
+    def get_marks(self, container: Any) -> set[Any]:
+        """Return the set of marked indexes or keys of a list or object, for the caller to add to."""
+        _, marks = self.secret_arguments.setdefault(id(container), (container, set()))
+        return marks
 
     def mark_arguments(self, call: Sequence[tuple[Any, Any]], parameters: str, skip: int = 0) -> None:
         """Find the arguments that would be masked if they had all been passed by keyword.
@@ -225,23 +238,25 @@ class _Walker:
         secret_names = find_secret_keys(items)
         for part, key, name, _ in arguments:
             if name in secret_names:
-                self.secret_arguments.setdefault(id(part), (part, set()))[1].add(key)
+                self.get_marks(part).add(key)
 
-    def mark_hidden(self, call: Sequence[tuple[Any, Any]], members: Collection[str]) -> None:
+    def mark_hidden(self, call: Sequence[tuple[Any, Any]], hidden_arguments: Collection[str]) -> None:
         """Mark the arguments of a call that its sender has hidden. `members` has the words that follow `HIDDEN`."""
         for member, part in call:
-            if member in members:
+            if member in hidden_arguments:
                 keys = range(len(part)) if type(part) in (list, tuple) else dict(_get_pairs(part))
-                hidden = (key for key in keys if f"{member}:{key}" not in members)
-                self.secret_arguments.setdefault(id(part), (part, set()))[1].update(hidden)
+                hidden = (key for key in keys if f"{member}:{key}" not in hidden_arguments)
+                self.get_marks(part).update(hidden)
 
     def mark_hidden_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
         """If an object is a Celery signature, mark the arguments for which its options have a repr."""
         members = dict(pairs)
         if "task" in members and (options := dict(_get_pairs(members.get("options")))):
             hidden = [member for member, name in REPR_HEADERS.items() if options.get(name) is not None]
-            # A group or chain passes its options on to its tasks, which are among its own keyword arguments.
-            self.mark_hidden(pairs, list(REPR_HEADERS) if hidden and members.get("subtask_type") else hidden)
+            if hidden and members.get("subtask_type"):
+                # A group or chain passes its options on to its tasks, which are among its own keyword arguments.
+                hidden = list(REPR_HEADERS)
+            self.mark_hidden(pairs, hidden)
 
     def mark_unnamed(self, call: Sequence[tuple[Any, Any]], parameters: str = "") -> None:
         """Mark unnamed positional strings as secrets, also inside lists. Objects are masked by their keys."""
@@ -256,7 +271,7 @@ class _Walker:
             if type(value) in (list, tuple):
                 pending += [(value, position) for position in range(len(value))]
             elif isinstance(value, str) and not isinstance(value, Gap):
-                self.secret_arguments.setdefault(id(part), (part, set()))[1].add(index)
+                self.get_marks(part).add(index)
 
     def mark_workflow_step(self, pairs: Sequence[tuple[Any, Any]]) -> None:
         """If an object is a step of an unregistered task's workflow, mark its unnamed positional strings."""
@@ -267,13 +282,16 @@ class _Walker:
     def mark_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
         """If an object is the Celery signature of a task whose parameters are known, find its secret arguments."""
         members = dict(pairs)
-        if isinstance(task := members.get("task"), str) and task in self.linked_parameters:
+        task = members.get("task")
+        if isinstance(task, str) and task in self.linked_parameters:
             # Celery may prepend a result, or for an error callback the request, the exception and the traceback.
-            for skip in (0,) if members.get("immutable") is True else (0, 1, 3):
+            prepended_counts = (0,) if members.get("immutable") is True else (0, 1, 3)
+            for skip in prepended_counts:
                 for parameters in self.linked_parameters[task]:
                     self.mark_arguments(pairs, parameters, skip)
         elif type(members.get("it")) in (list, tuple):
-            self.mark_mapped_arguments(dict(_get_pairs(task)).get("task"), members["it"])
+            mapped_signature = dict(_get_pairs(task))
+            self.mark_mapped_arguments(mapped_signature.get("task"), members["it"])
 
     def mark_mapped_arguments(self, task: Any, rows: Sequence[Any]) -> None:
         """Find the secrets in the rows of Celery's `starmap` and `chunks`, or in the single arguments of its `map`."""
@@ -284,11 +302,11 @@ class _Walker:
             for index, row in enumerate(rows):
                 self.mark_arguments([("args", row)], parameters)
                 if find_secret_keys([(first_name, _unwrap(row))]):
-                    self.secret_arguments.setdefault(id(rows), (rows, set()))[1].add(index)
+                    self.get_marks(rows).add(index)
 
     def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
         if is_secret:
-            self.masks += 1
+            self.mask_count += 1
             self.secrets.append(Masked(MASK, value, is_by_position=True))
             return self.secrets[-1]
         if isinstance(value, Gap):
@@ -300,16 +318,16 @@ class _Walker:
             return self.visit_scalar(value, depth)
         if depth >= MAX_DEPTH:
             return self.hide(value, Gap.TOO_DEEP)
-        _, secrets = self.secret_arguments.get(id(value), (value, frozenset()))
+        _, marks = self.secret_arguments.get(id(value), (value, frozenset()))
         if isinstance(value, Mapping | JSONObject):
-            return self.visit_object(_get_pairs(value), depth + 1, secrets)
+            return self.visit_object(_get_pairs(value), depth + 1, marks)
         items = [_unwrap(item) for item in value if item is not Gap.TOO_LARGE and item is not Gap.INVALID]
         return [
-            self.visit(item, depth + 1, is_secret=index in secrets or is_secret_item(items, index))
+            self.visit(item, depth + 1, is_secret=index in marks or is_secret_item(items, index))
             for index, item in enumerate(value)
         ]
 
-    def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, secrets: Set[Any]) -> dict[Any, Any]:
+    def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, marks: Set[Any]) -> dict[Any, Any]:
         if self.masks_unnamed and depth > 1:
             self.mark_workflow_step(pairs)
         if self.linked_parameters:
@@ -318,19 +336,19 @@ class _Walker:
         siblings = pairs
         pairs, keys = self.visit_keys(siblings, depth)
         # The rules do not get a key that is too long to examine. Its value is masked instead.
-        unread = {pair[0] for key, pair in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
-        secret_keys = _find_secret_members(siblings, unread) | secrets
+        unread = {original for key, (original, _) in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
+        secret_keys = _find_secret_members(siblings, unread) | marks
 
         result: dict[Any, Any] = {}
         repeats: Counter[Any] = Counter()
         for key, (original_key, value) in zip(keys, pairs, strict=True):
-            distinct = key
-            while distinct in result:
+            unique_key = key
+            while unique_key in result:
                 repeats[key] += 1
-                distinct = f"{key} ({repeats[key] + 1})"
+                unique_key = f"{key} ({repeats[key] + 1})"
             if isinstance(key, Masked):
-                distinct = Masked(distinct, original_key)
-            result[distinct] = self.visit(value, depth, is_secret=original_key in secret_keys)
+                unique_key = Masked(unique_key, original_key)
+            result[unique_key] = self.visit(value, depth, is_secret=original_key in secret_keys)
             if original_key in _REPR_HEADERS and original_key in secret_keys:
                 self.secrets.pop()  # The payload tells which of these arguments are secret.
         return result
@@ -345,9 +363,10 @@ class _Walker:
 
     def visit_scalar(self, value: Any, depth: int) -> Any:
         text = value.text if isinstance(value, RawJSON) else str(value)
-        if len(text) > min(self.characters, MAX_CHARACTERS if isinstance(value, str) else _MAX_DIGITS):
+        max_length = MAX_CHARACTERS if isinstance(value, str) else _MAX_DIGITS
+        if len(text) > min(self.characters_left, max_length):
             return self.hide(value, Gap.TOO_LARGE)
-        self.characters -= len(text)
+        self.characters_left -= len(text)
         if isinstance(value, str):
             masked = self.mask_string(text, depth)
         else:
@@ -358,34 +377,39 @@ class _Walker:
             return self.hide(value, Gap.TOO_LARGE)
         if masked == text:
             return make_storable(text) if isinstance(value, str) else value
-        self.masks += 1
+        self.mask_count += 1
         self.secrets.append(Masked(make_storable(masked), value))
         return self.secrets[-1]
 
     def mask_string(self, text: str, depth: int) -> str:
         """Mask the JSON documents in a text by their structure, and then the text as a whole."""
-        parts, copied, index = [], 0, 0
+        parts: list[str] = []
+        copied = 0  # `parts` replaces the text before this offset.
+        index = 0  # The search for the next document starts here.
         is_complete = not _TRUNCATION_MARKER.search(text[-50:])  # It may have been truncated before it was stored.
         while start := _JSON_START.search(text, index):
             if self.escape_level == _MAX_ESCAPE_LEVELS:
                 return self.hide(text, Gap.TOO_DEEP)
-            reader = JSONReader(text, start.start(), max_values=self.values, is_complete=is_complete)
-            value, masks = reader.read(), self.masks
-            self.values -= reader.values + _DOCUMENT_COST
+            reader = JSONReader(text, start.start(), max_values=self.values_left, is_complete=is_complete)
+            value = reader.read()
+            mask_count_before = self.mask_count
+            self.values_left -= reader.values + _DOCUMENT_COST
             self.escape_level += 1
             masked = self.visit(value, depth)
             self.escape_level -= 1
             index = max(reader.index, start.start() + 1)
-            if self.masks > masks:
+            if self.mask_count > mask_count_before:
                 parts += [text[copied : start.start()], dump_json(masked)]
-                # After a syntax error, nothing shows where the secret ends.
-                copied = index = len(text) if reader.gap else index
-            if start.start() == 0 and reader.index == len(text) and not reader.gap:
+                if reader.gap:  # After a syntax error, nothing shows where the secret ends, so drop the rest.
+                    index = len(text)
+                copied = index
+            is_whole_text = start.start() == 0 and reader.index == len(text) and not reader.gap
+            if is_whole_text:
                 return "".join(parts) or text
         return mask_text("".join(parts) + text[copied:], self.budget)
 
     def hide(self, value: Any, reason: Gap) -> Masked:
-        self.masks += 1
+        self.mask_count += 1
         self.hidden_reason = self.hidden_reason or reason
         return Masked(_describe(reason), value)
 

@@ -94,7 +94,10 @@ class Secrets:
         if isinstance(value, list):
             return [self.hide_in_json(item) for item in value]
         text = str(getattr(value, "text", value))
-        return value if (hidden := self.hide(text)) == text else Masked(hidden, getattr(value, "original", value))
+        hidden = self.hide(text)
+        if hidden == text:
+            return value
+        return Masked(hidden, getattr(value, "original", value))
 
     def _find(self, text: str) -> Iterator[Span]:
         """Yield the offsets of the secrets. A rejected match is an empty span, so that the caller can count it."""
@@ -107,8 +110,10 @@ class Secrets:
         has_ellipsis = _ELLIPSIS.search(messages)
         for secret in self._spellings:
             is_distinctive = _DISTINCTIVE.match(secret)
-            for start, end in _find_all(with_source if is_distinctive else messages, secret):
-                yield start, end if is_distinctive or _stands_alone(text, start, end) else start
+            searched_text = with_source if is_distinctive else messages
+            for start, end in _find_all(searched_text, secret):
+                is_accepted = is_distinctive or _stands_alone(text, start, end)
+                yield (start, end) if is_accepted else (start, start)
             if has_ellipsis and len(secret) > _PART_LENGTH:
                 yield from _find_truncated(messages, secret)
 
@@ -117,7 +122,9 @@ class _UnknownSecrets(Secrets):
     is_empty = False
 
     def hide(self, text: str) -> str:
-        return text and f"{MASK} (hidden: the payload was not read)"
+        if not text:
+            return text
+        return f"{MASK} (hidden: the payload was not read)"
 
 
 UNKNOWN_SECRETS: Secrets = _UnknownSecrets()
@@ -130,7 +137,8 @@ def _iter_hidden(masked: Masked) -> Iterator[str]:
         rest = str(masked.original).removeprefix(first).removesuffix(last)
         position = 0
         for shown in middle:
-            if (end := rest.find(shown, position + 1)) < 0:
+            end = rest.find(shown, position + 1)
+            if end < 0:
                 return
             yield rest[position:end].strip("'\"")
             position = end + len(shown)
@@ -155,8 +163,8 @@ def _spell(value: str) -> Iterable[str]:
     data = make_storable(value).encode()
     spellings = {value, repr(value)[1:-1], repr(data)[2:-1], value.replace("'", "''"), unquote(value)}
     spellings |= {json.dumps(value)[1:-1], json.dumps(value, ensure_ascii=False)[1:-1]}
-    spellings |= {each.replace("\\", "\\\\") for each in spellings}
-    spellings |= {each.replace(mark, f"\\{mark}") for each in spellings for mark in "'\"/"}
+    spellings |= {spelling.replace("\\", "\\\\") for spelling in spellings}
+    spellings |= {spelling.replace(mark, f"\\{mark}") for spelling in spellings for mark in "'\"/"}
     spellings |= {quote(data, safe) for safe in ("", "/", "!#$%&'()*+,/:;=?@[]")} | {quote_plus(data)}
     return spellings | set(map(escape_controls, spellings))
 
@@ -185,7 +193,7 @@ def _find_truncated(text: str, secret: str) -> Iterator[Span]:
     reach = min(len(secret), _MAX_CUT_DISTANCE) + len("...") - 1
     for start, end in _find_all(text, secret[:_PART_LENGTH]):
         ellipsis = _ELLIPSIS.search(text, end, start + reach + 1)
-        yield start, ellipsis.start() if ellipsis else start
+        yield (start, ellipsis.start()) if ellipsis else (start, start)
     for start, end in _find_all(text, secret[-_PART_LENGTH:]):
         ellipsis = _ELLIPSIS.search(text, max(end - reach, 0), start)
-        yield ellipsis.end() if ellipsis else end, end
+        yield (ellipsis.end(), end) if ellipsis else (end, end)

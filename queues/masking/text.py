@@ -88,7 +88,8 @@ class _Rules:
     def __init__(self, keys: Sequence[str], exempt_keys: Sequence[str], patterns: Sequence[str]) -> None:
         self.names = Names(keys, exempt_keys)
         self.patterns = [re.compile(pattern) for pattern in patterns]
-        options = (sorted(keys), sorted(exempt_keys), sorted((each.pattern, each.flags) for each in self.patterns))
+        pattern_sources = sorted((regex.pattern, regex.flags) for regex in self.patterns)
+        options = (sorted(keys), sorted(exempt_keys), pattern_sources)
         self.version = sha256(f"{_SOURCE_HASH}{options}".encode()).hexdigest()[:12]
 
 
@@ -121,8 +122,11 @@ def mentions_secret(text: str) -> bool:
         return True
     names = _get_rules().names
     for fragment in names.fragment.finditer(fold_case(text)):
-        start = _NAME_START.match(text[max(fragment.start() - 100, 0) : fragment.start()][::-1])
-        if names.get_kind(text[fragment.start() - (start.end() if start else 0) : fragment.end()]):
+        start, end = fragment.span()
+        text_before = text[max(start - 100, 0) : start]
+        if prefix := _NAME_START.match(text_before[::-1]):
+            start -= prefix.end()
+        if names.get_kind(text[start:end]):
             return True
     return bool(_URL_WITH_SECRET.search(text))
 
@@ -148,7 +152,10 @@ def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
 
 def is_secret_item(items: Sequence[Any], index: int) -> bool:
     """Return True if `items[index]` follows its name, as in `["Authorization", "x"]` or `[…, "--password", "x"]`."""
-    if index < 1 or index >= len(items) or not _is_field_name(name := items[index - 1]):
+    if index < 1 or index >= len(items):
+        return False
+    name = items[index - 1]
+    if not _is_field_name(name):
         return False
     is_option = name.startswith("--") and not (isinstance(items[index], str) and items[index].startswith("--"))
     is_pair = len(items) == 2 and items[1] not in COMMON_FIELDS
@@ -176,15 +183,19 @@ def mask_subject(subject_type: str, subject_id: str) -> str:
 
     The whole id is masked if the type names a secret, such as "api_key", or contains one.
     """
-    return MASK if is_secret(subject_type) or mask_text(subject_type) != subject_type else mask_text(subject_id)
+    if is_secret(subject_type) or mask_text(subject_type) != subject_type:
+        return MASK
+    return mask_text(subject_id)
 
 
 def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> str:
     """Mask a text and then truncate it to `limit` characters, in time that does not depend on its length."""
     if len(text) > limit + _TRUNCATION_MARGIN:
         masked = _drop_partial_secret(mask_text(text[: limit + _TRUNCATION_MARGIN], budget))
-    elif len(masked := mask_text(text, budget)) <= limit or len(text) <= limit:
-        return masked
+    else:
+        masked = mask_text(text, budget)
+        if len(masked) <= limit or len(text) <= limit:
+            return masked
     return masked[:limit] + truncation_marker(len(text))
 
 
@@ -195,8 +206,10 @@ def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] 
     """
     if len(text) <= _MAX_PLAIN_LENGTH and not known and _is_plain(text, _get_rules()):
         return text
+    if budget is None:
+        budget = Budget(min(50_000 + 28 * len(text), MAX_STEPS))
     try:
-        return _mask_text(text, budget or Budget(min(50_000 + 28 * len(text), MAX_STEPS)), known)
+        return _mask_text(text, budget, known)
     except _BudgetExceeded:
         return TOO_COMPLEX
 
@@ -211,18 +224,20 @@ def _is_plain(text: str, _rules: _Rules) -> bool:
 
 
 def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
-    rules, length = _get_rules(), len(text)
+    rules = _get_rules()
+    original_length = len(text)
     # A mask can change how the text around it is read, so the rules are applied until they find nothing more.
     for _ in range(_MAX_PASSES):
         head = text[:MAX_TEXT_LENGTH]
-        masked, known = _replace(head, [*known, *_find_secrets(head, rules, budget)]), ()
+        masked = _replace(head, [*known, *_find_secrets(head, rules, budget)])
+        known = ()  # These offsets refer to the original text.
         if "%" in masked:
             masked = _replace(masked, _find_percent_encoded(masked, rules, budget))
         if masked == text:
             return masked
         if max(len(text), len(masked)) > MAX_TEXT_LENGTH:
             masked = f"{_drop_partial_secret(masked[:MAX_TEXT_LENGTH])[: MAX_TEXT_LENGTH - 100]}{MASK}"
-            masked += f"\n{truncation_marker(length)}"
+            masked += f"\n{truncation_marker(original_length)}"
         text = masked
         budget.spend(len(text))
     raise _BudgetExceeded
@@ -245,14 +260,18 @@ def _find_secrets(text: str, rules: _Rules, budget: Budget) -> list[Span]:
 class _Scan(NamedTuple):
     """The result of the searches that read the whole of every text. Line breaks at its end make no difference."""
 
-    keys: Sequence[Span]
-    names: int
+    key_spans: Sequence[Span]
+    name_count: int
     triggers: Mapping[str, int]
 
 
 def _scan(text: str, rules: _Rules) -> _Scan:
     lowercase = fold_case(text)
-    return _Scan(tuple(find_keys(text)), len(rules.names.fragment.findall(lowercase)), count_triggers(lowercase))
+    return _Scan(
+        key_spans=tuple(find_keys(text)),
+        name_count=len(rules.names.fragment.findall(lowercase)),
+        triggers=count_triggers(lowercase),
+    )
 
 
 _scan_trace = lru_cache(maxsize=4)(_scan)
@@ -264,12 +283,14 @@ def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
         spans = list(find_keys(text))
     else:
         scan = _scan_trace if len(text) >= _MIN_TRACE_LENGTH else _scan
-        keys, names, triggers = scan(text.rstrip("\r\n"), rules)
-        spans, lowercase = list(keys), fold_case(text)
-        budget.spend(names * _STEPS_PER_NAME + sum(triggers.values()) * _STEPS_PER_TRIGGER)
+        key_spans, name_count, triggers = scan(text.rstrip("\r\n"), rules)
+        spans = list(key_spans)
+        lowercase = fold_case(text)
+        budget.spend(name_count * _STEPS_PER_NAME + sum(triggers.values()) * _STEPS_PER_TRIGGER)
         spans += find_at_cuts(text)
         spans += find_by_syntax(text, lowercase, triggers)
-        spans += find_by_name(text, lowercase, rules.names) if names else ()
+        if name_count:
+            spans += find_by_name(text, lowercase, rules.names)
     if rules.patterns:
         # A pattern as ordinary as \w+@\w+ takes quadratic time in one long word, so such a word is hidden unread.
         spans += (match.span() for match in _LONG_WORD.finditer(text))
@@ -283,16 +304,20 @@ def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[
 
     The rest is masked too, because an encoded delimiter such as %20 or %26 may belong to the secret.
     """
-    decoded, layers = text, list[list[int]]()
+    decoded = text
+    layers: list[list[int]] = []
     while len(layers) < _MAX_DECODINGS and _ESCAPE.search(decoded):
         budget.spend(len(decoded) + 4 * decoded.count("%"))
         # Each escape becomes one character. These are their offsets in the decoded text.
         layers.append([match.start() - 2 * index for index, match in enumerate(_ESCAPE.finditer(decoded))])
         decoded = _ESCAPE.sub(lambda match: chr(int(match[0][1:], 16)), decoded)
+    if not layers:
+        return
     position = 0
-    for start, end in sorted(_find_secrets(decoded, rules, budget)) if layers else ():
+    for start, end in sorted(_find_secrets(decoded, rules, budget)):
         for offsets in reversed(layers):
-            start, end = start + 2 * bisect_left(offsets, start), end + 2 * bisect_left(offsets, end)
+            start += 2 * bisect_left(offsets, start)
+            end += 2 * bisect_left(offsets, end)
         if end > position and (rest := _URL_PART.match(text, end)):
             position = rest.end()
         yield start, position
@@ -300,7 +325,8 @@ def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[
 
 def _replace(text: str, spans: Iterable[Span]) -> str:
     """Replace each span with the mask. Spans that overlap or touch share one."""
-    parts, position = list[str](), 0
+    parts: list[str] = []
+    position = 0
     for start, end in sorted(spans):
         if start > position or not parts:
             parts += text[position:start], MASK

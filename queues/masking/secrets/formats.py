@@ -209,9 +209,12 @@ def find_at_cuts(text: str) -> Iterator[Span]:
 
     The name or the prefix by which the secret would be recognised may be in the part that was dropped.
     """
+    if "… (truncated" not in text:
+        return
     position = 0
-    for cut in _CUT.finditer(text) if "… (truncated" in text else ():
-        word = _LAST_WORD.match(text[max(cut.start() - _MAX_CUT_WORD, 0) : cut.start()][::-1])
+    for cut in _CUT.finditer(text):
+        text_before = text[max(cut.start() - _MAX_CUT_WORD, 0) : cut.start()]
+        word = _LAST_WORD.match(text_before[::-1])
         if word and any(map(str.isdigit, word[0])):
             yield cut.start() - len(word[0]), cut.start()
         if cut["middle"] and cut.end() > position and (rest := _AFTER_CUT.match(text, cut.end())):
@@ -235,10 +238,13 @@ def find_keys(text: str) -> Iterator[Span]:
     if "dlr_" in text or "dls_" in text:
         for pattern in (TOKEN_PATTERN, SOURCE_TOKEN_PATTERN):
             yield from (match.span() for match in pattern.finditer(text))
-    for match in _CARD_NUMBER.finditer(text) if _CARD_START.search(text) else ():
+    if not _CARD_START.search(text):
+        return
+    for match in _CARD_NUMBER.finditer(text):
         # The Luhn formula of ISO/IEC 7812-1.
         digits = [int(digit) for digit in reversed(match[0]) if digit.isdigit()]
-        if (sum(digits[::2]) + sum(sum(divmod(2 * digit, 10)) for digit in digits[1::2])) % 10 == 0:
+        checksum = sum(digits[::2]) + sum(sum(divmod(2 * digit, 10)) for digit in digits[1::2])
+        if checksum % 10 == 0:
             yield match.span()
 
 

@@ -114,14 +114,15 @@ class Names:
     """
 
     def __init__(self, extra_keys: Iterable[str], exempt_keys: Iterable[str]) -> None:
-        self._extra = {normalize_key(key) for key in extra_keys}
+        extra = {normalize_key(key) for key in extra_keys}
         self._exempt = {tuple(split_name(key)) for key in exempt_keys}
-        kinds = {key: kind for kind, keys in _KEYS.items() for key in keys} | dict.fromkeys(self._extra, Kind.PASSWORD)
+        kinds = {key: kind for kind, keys in _KEYS.items() for key in keys}
+        kinds |= dict.fromkeys(extra, Kind.PASSWORD)
         # The longest key comes first, so that `api_key` is preferred to `key`.
         self._kinds = {key.replace("_", ""): kinds[key] for key in sorted(kinds, key=len, reverse=True)}
         self._suffixes = tuple(key for key in self._kinds if len(key) >= _MIN_SUFFIX_LENGTH)
         self._endings = (*self._kinds, *(key[:-1] for key in self._kinds if key.endswith("s")))
-        self._extra = {key.replace("_", "") for key in self._extra}
+        self._extra = {key.replace("_", "") for key in extra}
         # Each key contains one of these words.
         words = {key.removesuffix("_id").removesuffix("_no").rpartition("_")[2] for key in kinds}
         fragments = sorted(word for word in words if not any(other in word for other in words - {word}))
@@ -145,8 +146,10 @@ class Names:
         if not self.fragment.search(fold_case(name)):
             return None
         words = split_name(name)
-        if self._exempt and {tuple(words), tuple(split_name(name.rpartition(".")[2]))} & self._exempt:
-            return None
+        if self._exempt:
+            words_after_last_dot = split_name(name.rpartition(".")[2])
+            if tuple(words) in self._exempt or tuple(words_after_last_dot) in self._exempt:
+                return None
         return self._search_words(words[-12:])
 
     def _search_words(self, words: list[str]) -> Kind | None:
@@ -170,7 +173,8 @@ class Names:
 
     def _classify_key(self, key: str, before: list[str], rest: list[str]) -> Kind | None:
         """Return the kind of a key, given the words of the name before and after it."""
-        if {"".join(before[-1:]), "".join(before[-2:])} & _QUALIFIERS.get(key, set()):
+        preceding_words = {"".join(before[-1:]), "".join(before[-2:])}
+        if preceding_words & _QUALIFIERS.get(key, set()):
             return None
         kind = self._kinds[key]
         ends_name = _VARIANTS.issuperset(rest)

@@ -179,7 +179,8 @@ class _Field:
 
 def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
     """Yield the offsets of the values that have a secret name."""
-    position, has_secret_name = 0, False
+    position = 0
+    has_secret_name = False
     for fragment in names.fragment.finditer(lowercase):
         if fragment.end() <= position:  # The fragment is part of the previous secret.
             continue
@@ -205,10 +206,12 @@ def _read_field(text: str, fragment: re.Match[str]) -> _Field:
     left = text[max(start - _CONTEXT, 0) : start]
     reverse = next(_BEFORE_FRAGMENT.finditer(left[::-1]))
     prefix_length = len(reverse["name"])
-    name, before = text[start - prefix_length : end], left[: len(left) - prefix_length]
+    name = text[start - prefix_length : end]
+    before = left[: len(left) - prefix_length]
     if before.endswith("\\") and name[0] in "nrt":  # An escaped line break
         name, before = name[1:], "\n"
-    return _Field(name, before, (reverse["word"] or "")[::-1])
+    previous_word = (reverse["word"] or "")[::-1]
+    return _Field(name, before, previous_word)
 
 
 def _get_kind_in_context(field: _Field, kind: Kind | None, separator: re.Match[str], names: Names) -> Kind | None:

@@ -128,4 +128,5 @@ def is_secret_value(name: str, kind: Kind, value: Any) -> bool:
         items = value.values() if isinstance(value, Mapping) else value
         return any(isinstance(item, Mapping | list | tuple) or is_secret_value(name, kind, item) for item in items)
     # A number that was parsed without losing digits has them in `text`.
-    return is_secret_string(name, kind, value if isinstance(value, str) else str(getattr(value, "text", value)))
+    text = value if isinstance(value, str) else str(getattr(value, "text", value))
+    return is_secret_string(name, kind, text)
