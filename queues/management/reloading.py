@@ -59,7 +59,7 @@ def _walk_modules(root: Path) -> Iterator[Path]:
         can_have_modules = bool(modules) or directory == root or directory in packages
         if not can_have_modules or "pyvenv.cfg" in files:
             subdirectories.clear()
-        subdirectories[:] = [each for each in subdirectories if each.isidentifier() and each != "node_modules"]
+        subdirectories[:] = [child for child in subdirectories if child.isidentifier() and child != "node_modules"]
         yield from modules
 
 
@@ -104,7 +104,8 @@ class Supervisor:
                     return True
                 with suppress(subprocess.TimeoutExpired):
                     child.wait(self.reloader.SLEEP_TIME)
-            has_started = bool(select.select([own_end], [], [], 0)[0])
+            readable, _, _ = select.select([own_end], [], [], 0)
+            has_started = bool(readable)
 
         autoreload.ensure_echo_on()  # A debugger may have turned it off.
         if self.is_stopping:

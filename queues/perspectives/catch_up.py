@@ -88,7 +88,8 @@ def _find_end(perspective: Perspective) -> bool:
     if perspective.end_position is None:
         if not _have_transactions_ended(perspective, include_snapshots=True):
             return False
-        perspective.end_position, perspective.awaited_transactions = events.next_position(), None
+        perspective.end_position = events.next_position()
+        perspective.awaited_transactions = None
         perspective.save()  # The SQL of the later steps reads the row.
     return _have_transactions_ended(perspective, include_snapshots=False)
 
@@ -143,7 +144,8 @@ def _start_running(perspective: Perspective) -> None:
                 log.warning("perspective_may_be_renamed", perspective=perspective.name, missing=missing)
             perspective.stage = Stage.POSSIBLE_RENAME
             return
-    perspective.stage, perspective.is_new = Stage.RUNNING, False
+    perspective.stage = Stage.RUNNING
+    perspective.is_new = False
     # New events do not wake a blocked stream, but these can precede its block.
     blocked = Stream.objects.filter(queue=perspective.queue.name, held_by__isnull=False)
     blocked.update(due_at=Now(), version=F("version") + 1)
@@ -155,4 +157,5 @@ def _follow_progress(perspective: Perspective) -> None:
         if perspective.reset_build not in ("", conf().generation):
             perspective.rebuild_reason = RebuildReason.BUILD_CHANGED
     elif not perspective.catch_up_blocks.exists():
-        perspective.catch_up_total, perspective.reset_build = None, ""
+        perspective.catch_up_total = None
+        perspective.reset_build = ""

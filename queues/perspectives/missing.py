@@ -61,7 +61,7 @@ def find_missing_in_build() -> list[MissingSubscription]:
 
 def find_possible_former_names() -> list[str]:
     """Return the perspectives that this build lacks, and so may have renamed without saying so."""
-    names = {each.name for each in find_missing_in_build() if each.kind is SubscriptionKind.PERSPECTIVE}
+    names = {missing.name for missing in find_missing_in_build() if missing.kind is SubscriptionKind.PERSPECTIVE}
     # If this service has just dropped a perspective, another service may have it only because it runs the old code.
     previous = KnownHandlers(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
@@ -77,19 +77,19 @@ def find_missing_everywhere() -> list[MissingSubscription]:
 
 def _find_missing(instances: QuerySet[ServiceInstance]) -> list[MissingSubscription]:
     renames.load()
-    code = KnownHandlers(instances, include_own=True)
+    handlers = KnownHandlers(instances, include_own=True)
     subscribed = load_subscribed_types()
     missing = []
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED).order_by("key"):
         key, name = perspective.key, perspective.name
-        applied = code.get_event_types(perspective.names)
+        applied = handlers.get_event_types(perspective.names)
         if not applied:
             missing.append(MissingSubscription(kind=SubscriptionKind.PERSPECTIVE, key=key, name=name))
             continue
         for event_type in sorted(subscribed[key] - applied):
             missing.append(MissingSubscription(kind=SubscriptionKind.EVENT_TYPE, key=key, name=name, type=event_type))
     for hook in DeadLetterSubscription.objects.order_by("message_type"):
-        if get_hook_type(hook.message_type) not in code.types:
+        if get_hook_type(hook.message_type) not in handlers.types:
             missing.append(MissingSubscription(kind=SubscriptionKind.HOOK, type=hook.message_type))
     return missing
 

@@ -87,7 +87,9 @@ def reset(projection: Projection, key: str) -> None:
     is_queued_as_before = perspective.stage == Stage.RUNNING and perspective.is_sequential == projection.is_sequential
     perspective.is_sequential = projection.is_sequential
     perspective.start_position = get_start_position(projection, perspective)
-    perspective.rebuild_reason, perspective.reset_build, perspective.catch_up_total = "", conf().generation, None
+    perspective.rebuild_reason = ""
+    perspective.reset_build = conf().generation
+    perspective.catch_up_total = None
     perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
     catch_up.stop_running(perspective, Stage.PREPARING)
     if is_queued_as_before:  # No transaction can have missed a change, so a long query need not delay the rebuild.
@@ -154,7 +156,8 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
 
     if projection.rewind is not None:
         call(projection.rewind, stream_id)
-    applied, last_event = 0, None
+    applied = 0
+    last_event = None
     for event in events.iter_events(stream_events.filter(version__lt=stop_before)):
         if event.event_id in dead_event_ids:
             continue
@@ -163,7 +166,8 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
         except Exception as error:
             error.add_note(f"While applying version {event.version} ({event.event_type}).")
             raise
-        applied, last_event = applied + 1, event
+        applied += 1
+        last_event = event
     if last_event is not None:
         events.advance_cursor(key, stream_id, last_event.event_id, last_event.version)
     return RebuiltStream(applied=applied, dead_lettered=len(dead_event_ids), is_blocked=is_blocked)

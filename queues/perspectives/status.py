@@ -140,7 +140,8 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
         now: The database's time.
         missing: The result of `find_missing_everywhere`.
     """
-    perspectives = sorted(Perspective.objects.exclude(names=[], stage=Stage.RETIRED), key=lambda each: each.name)
+    stored = Perspective.objects.exclude(names=[], stage=Stage.RETIRED)
+    perspectives = sorted(stored, key=lambda perspective: perspective.name)
     if not perspectives:
         return []
     counts = {row.key: row for row in fetch_all(_COUNTS_SQL, {"cap": COUNT_CAP, "progress_cap": PROGRESS_CAP})}
@@ -156,7 +157,9 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     statuses = []
     for perspective in perspectives:
         row = counts[perspective.key]
-        missing_types = [each.type for each in missing if each.key == perspective.key and each.type]
+        missing_types = [
+            subscription.type for subscription in missing if subscription.key == perspective.key and subscription.type
+        ]
         statuses.append(
             Status(
                 perspective=perspective,
@@ -179,7 +182,7 @@ def _get_states(perspective: Perspective, counts: Row, missing_types: list[str],
         return [State.RETIRED]
     is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and counts.catch_up_events)
     conditions = {
-        State.MISSING: any(each.key == key and not each.type for each in shared.missing),
+        State.MISSING: any(subscription.key == key and not subscription.type for subscription in shared.missing),
         State.POSSIBLE_RENAME: stage == Stage.POSSIBLE_RENAME,
         State.MISSING_TYPE: missing_types,
         State.NEEDS_REBUILD: perspective.rebuild_reason,

@@ -85,7 +85,8 @@ def append_event(
     """
     if stream is None:
         raise InvalidMessage("an event needs a stream")
-    if expected_version is not None and not (type(expected_version) is int and 0 <= expected_version <= MAX_VERSION):
+    is_valid_version = type(expected_version) is int and 0 <= expected_version <= MAX_VERSION
+    if expected_version is not None and not is_valid_version:
         raise InvalidMessage(f"the expected version must be an integer from 0 to {MAX_VERSION}")
     row = build_row(NewMessage(type=event_type, payload=data, headers=headers or {}, stream=stream, id=event_id))
     result, version = events.append(row, expected_version)

@@ -48,7 +48,8 @@ def subscribe() -> None:
     if not registry.projections():
         registry.perspective_keys = {}
         return
-    stored, subscribed = list(Perspective.objects.all()), load_subscribed_types()
+    stored = list(Perspective.objects.all())
+    subscribed = load_subscribed_types()
     reused = find_reused_names(stored)
     keys = {}
     for projection in registry.projections():
@@ -74,10 +75,12 @@ def find_reused_names(stored: Sequence[Perspective]) -> dict[str, str]:
     """Return {name: other name} for each projection that cannot run, because its name is a former name of another."""
     reused: dict[str, str] = {}
     for perspective in stored:
-        users = [
-            each.perspective for name in perspective.names for each in registry.projections() if name in each.names
-        ]
-        reused |= {name: users[0] for name in users if name != users[0]}
+        claimants: list[str] = []
+        for name in perspective.names:
+            claimants += [projection.perspective for projection in registry.projections() if name in projection.names]
+        if claimants:
+            owner = claimants[0]  # `perspective.names` starts with the newest name.
+            reused |= {name: owner for name in claimants if name != owner}
     return reused
 
 
@@ -93,9 +96,8 @@ def _get_names(projection: Projection, stored_names: list[str]) -> list[str]:
 
 
 def _is_up_to_date(projection: Projection, perspective: Perspective, subscribed: set[str]) -> bool:
-    return perspective.names == _get_names(projection, perspective.names) and not _needs_preparing(
-        projection, perspective, subscribed
-    )
+    has_all_names = perspective.names == _get_names(projection, perspective.names)
+    return has_all_names and not _needs_preparing(projection, perspective, subscribed)
 
 
 def _needs_preparing(projection: Projection, perspective: Perspective, subscribed: set[str]) -> bool:
@@ -133,12 +135,13 @@ def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
     started = [match for match in matches if match.cursors.exists()]
     chosen = min(matches, key=lambda match: (match not in started, match.stage == Stage.RETIRED, match.is_new))
     names = [*projection.names, *(name for match in matches for name in match.names)]
-    for other in matches:
-        if other is chosen:
+    for duplicate in matches:
+        if duplicate is chosen:
             continue
         # Without names, no build runs it again. One that has run may have letters, so an operator must retire it.
-        other.names = []
-        catch_up.stop_running(other, Stage.RETIRED if other.is_new else Stage(other.stage))
+        duplicate.names = []
+        stage = Stage.RETIRED if duplicate.is_new else Stage(duplicate.stage)
+        catch_up.stop_running(duplicate, stage)
     chosen.names = list(dict.fromkeys(names))
     if len(started) > 1:
         chosen.rebuild_reason = RebuildReason.TWO_NAMES

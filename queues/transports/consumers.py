@@ -112,7 +112,8 @@ class AmqpConsumer:
         self._connection.heartbeat_check()
         with suppress(TimeoutError):
             while not self._is_buffer_full():
-                self._connection.drain_events(timeout=BATCH_GAP_SECONDS if self._buffer else wait)
+                timeout = BATCH_GAP_SECONDS if self._buffer else wait
+                self._connection.drain_events(timeout=timeout)
         batch, self._buffer = self._buffer, []
         return batch
 

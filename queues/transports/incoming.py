@@ -53,7 +53,8 @@ class IncomingMessage:
         Raises:
             InvalidMessage: The type is missing, or the type, stream or headers cannot be stored.
         """
-        if self.content_type.partition(";")[0].strip().lower() == STRUCTURED_CONTENT_TYPE:
+        media_type = self.content_type.partition(";")[0].strip().lower()
+        if media_type == STRUCTURED_CONTENT_TYPE:
             return parse_line(self.body, limits=limits)
         message_type = self.get_type()
         if message_type is None:

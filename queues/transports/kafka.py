@@ -100,8 +100,8 @@ class Producer:
         self._errors = ConnectionErrors()
         self._confirmed_at: dict[str, float] = {}
         self._poll_lock = threading.Lock()
-        own = {"message.timeout.ms": round(timeout * 1000), "error_cb": self._errors}
-        self._client = confluent_kafka.Producer({**_PRODUCER_DEFAULTS, **config, **_PRODUCER_GUARANTEES, **own})
+        reporting = {"message.timeout.ms": round(timeout * 1000), "error_cb": self._errors}
+        self._client = confluent_kafka.Producer({**_PRODUCER_DEFAULTS, **config, **_PRODUCER_GUARANTEES, **reporting})
 
     def send(self, topic: str, *, key: bytes | None, value: bytes | None, headers: Headers) -> None:
         """Send a record once, to the partition that Java's default partitioner would choose for its key.
@@ -132,7 +132,8 @@ class Producer:
         failure = reports[0] if reports else KafkaError(KafkaError._MSG_TIMED_OUT)
         if failure is not None:
             raise self._convert_error(topic, failure, default=PublishUnconfirmed)
-        self._confirmed_at[topic], self._errors.latest = time.monotonic(), None
+        self._confirmed_at[topic] = time.monotonic()
+        self._errors.latest = None
 
     def _check_topic(self, topic: str) -> None:
         try:
@@ -148,7 +149,8 @@ class Producer:
 
     def _convert_error(self, topic: str, error: KafkaError, *, default: type[QueuesError]) -> QueuesError:
         self._confirmed_at.pop(topic, None)
-        self.has_failed |= error.code() == KafkaError._FATAL
+        if error.code() == KafkaError._FATAL:
+            self.has_failed = True
         if advice := describe_topic_error(topic, error):
             return TopicUnavailable(advice)
         if error.code() in _TOO_LARGE:
@@ -160,7 +162,8 @@ class Producer:
 
 def get_producer(servers: str, client: Mapping[str, Any]) -> Producer:
     """Return this process's producer for a cluster. Raises NotReady if librdkafka rejects a property."""
-    config, timeout = build_config(servers, client), conf().transport_timeout_seconds
+    config = build_config(servers, client)
+    timeout = conf().transport_timeout_seconds
     key = os.getpid(), json.dumps([config, timeout], sort_keys=True, default=repr)
     producer = _producers.get(key)
     if producer is None or producer.has_failed:
@@ -173,8 +176,10 @@ def get_producer(servers: str, client: Mapping[str, Any]) -> Producer:
 
 def close_all() -> None:
     """Forget this process's producers. Each disconnects once no thread is using it."""
-    for key in [key for key in _producers.copy() if key[0] == os.getpid()]:
-        _producers.pop(key, None)
+    for key in _producers.copy():
+        process_id, _config = key
+        if process_id == os.getpid():
+            _producers.pop(key, None)
 
 
 class KafkaTransport:
@@ -189,7 +194,9 @@ class KafkaTransport:
     atomic: ClassVar[bool] = False
 
     def __init__(self, *, servers: str, topic: str = "", client: Mapping[str, Any] | None = None) -> None:
-        self.servers, self.topic, self.client = servers, topic, client or {}
+        self.servers = servers
+        self.topic = topic
+        self.client = client or {}
 
     def publish(self, message: OutgoingMessage) -> None:
         """Send the message once and wait for the broker's confirmation. See `Producer.send` for the exceptions."""

@@ -48,14 +48,17 @@ class Command(BaseCommand):
         if projection is None or projection.perspective not in registry.perspective_keys:
             choices = ", ".join(registry.perspective_keys) or "none"
             raise CommandError(f"Unknown perspective {name!r}. Registered perspectives: {choices}.")
-        self.projection, self.key, self.options = projection, registry.perspective_keys[projection.perspective], options
+        self.projection = projection
+        self.key = registry.perspective_keys[projection.perspective]
+        self.options = options
         try:
             self._choose_and_rebuild()
         except (RebuildError, OperationalError) as error:
             raise CommandError(mask_text(str(error))) from error
 
     def _choose_and_rebuild(self) -> None:
-        projection, perspective = self.projection, self._wait_until_running()
+        projection = self.projection
+        perspective = self._wait_until_running()
         rebuild.check_build(projection, perspective)
         can_be_emptied = projection.reset or projection.rewind
         if self.options["stream"]:
@@ -117,7 +120,8 @@ class Command(BaseCommand):
             with tqdm(total=total, desc=perspective.name, unit="event", mininterval=1) as progress:
                 while remaining and time.monotonic() < deadline:
                     drain(PERSPECTIVES, seconds=5, only=perspective.queue)
-                    previous, remaining = remaining, perspective.catch_up_events.count()
+                    previous = remaining
+                    remaining = perspective.catch_up_events.count()
                     progress.update(previous - remaining)
                     if remaining < previous:
                         deadline = time.monotonic() + PATIENCE_SECONDS

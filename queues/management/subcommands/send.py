@@ -35,8 +35,9 @@ class Command(BaseCommand):
                 while batch := list(islice(messages, BATCH_SIZE)):
                     with transaction.atomic():
                         receipts = send_many(batch)
-                    stored += sum(receipt.is_new for receipt in receipts)
-                    duplicates += sum(not receipt.is_new for receipt in receipts)
+                    new_receipts = [receipt for receipt in receipts if receipt.is_new]
+                    stored += len(new_receipts)
+                    duplicates += len(receipts) - len(new_receipts)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}") from error
         self.stderr.write(f"{stored} stored, {duplicates} duplicate, {self.rejected} rejected")

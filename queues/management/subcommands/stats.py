@@ -37,7 +37,8 @@ class Command(BaseCommand):
             return
         self._write_row("", list(metrics))
         for name in metrics["inbox"]:
-            self._write_row(name.replace("_", " "), [_format_value(values[name]) for values in metrics.values()])
+            cells = [_format_value(source_metrics[name]) for source_metrics in metrics.values()]
+            self._write_row(name.replace("_", " "), cells)
 
     def _write_row(self, label: str, cells: list[str]) -> None:
         self.stdout.write(" ".join([label.ljust(16), *(cell.rjust(15) for cell in cells)]))
