@@ -1,8 +1,20 @@
-"""Mask the secrets in a JSON value. Display, exports, search, reveal and editing all use this one walker.
+"""Mask the secrets in a JSON document. Display, exports, search, reveal and editing all use this module.
 
-`masking.text` decides which names and texts are secret. This module applies those rules to every key and value, at any
-size and depth. A value is either examined completely or hidden, because a part of a secret may not be recognised. The
-limits are counts rather than seconds, so every process gets the same result.
+Start at `mask_json`, which takes JSON text, or `mask`, which takes a parsed value. Both use `_Walker` to apply the
+rules of `queues.masking.text` to every key and value, including those of JSON that is embedded in a string.
+
+A value is either examined completely or hidden, because the rules may not recognise a part of a secret. The limits on
+size and depth are counts rather than seconds, so every process gets the same result.
+
+The payloads of tasks need more care. In `login("ann", "x")`, no key says that "x" is a password. So the caller passes
+`parameters`, a text such as "user, password" whose format is described in `deadletters.common.calls`.
+
+Terms:
+
+- A *member* is a (key, value) pair of a JSON object.
+- A `Gap` stands for a part of the document that the JSON reader skipped as too large, too deep or invalid.
+- A *call* is the members of an object that holds a task's `args` and `kwargs`.
+- A *signature* is Celery's serialized call of another task, such as a callback or a step of a chain.
 """
 
 import re
@@ -31,28 +43,34 @@ from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secre
 WALKER_VERSION = 5
 """Increase this when a change to this module or to `quoted` changes its results, so that stored views are rebuilt."""
 
+# The maximum number of values that are read from a document. JSON inside its strings gets the same allowance again.
 MAX_VALUES = 50_000
+# The maximum number of characters that are examined in a document, over all its keys and values.
 MAX_CHARACTERS = 1_000_000
-"""The characters that are examined in all the keys and values of a document, and in any one of them."""
 
 _MAX_DIGITS = 4_000
 """A longer number is hidden, because clients such as `json.loads` would reject the whole response."""
-_MAX_LATER_BUILDS = 20  # As in deadletters_get_later_parameters.
+# `parameters` can also list the names that later builds gave to the arguments. This limit on the number of those builds
+# is the same as in the SQL function `deadletters_get_later_parameters`.
+_MAX_LATER_BUILDS = 20
 _MAX_NAME_LENGTH = 100
+# How many times JSON may be nested inside a JSON string.
 _MAX_ESCAPE_LEVELS = 10
+# Each attempt to read JSON inside a string is charged this many extra values against `MAX_VALUES`.
 _DOCUMENT_COST = 4
-"""Each attempt to read JSON inside a string counts as this many further values."""
-# Each alternative starts with a character, so that a search can skip ahead to it.
+# The start of JSON inside a string: `{"`, `["`, `[{`, `[[`, or the opening quote of JSON that was encoded twice. Each
+# alternative starts with a literal character, so that a search can skip ahead to it.
 _JSON_START = re.compile(r"""\{\s*+" | \[\s*+["{\[] | "(?<!\\")(?=[\[{ ]{0,9}+\\)""", re.VERBOSE)
-_TRUNCATION_MARKER = re.compile(r"… \(truncated, [\d,]+ characters\)\Z")
-_SCIENTIFIC_INTEGER = re.compile(r"\d\.\d{11,18}[eE]\+?1\d")
+_TRUNCATION_MARKER = re.compile(r"… \(truncated, [\d,]+ characters\)\Z")  # "… (truncated, 1,234 characters)"
+_SCIENTIFIC_INTEGER = re.compile(r"\d\.\d{11,18}[eE]\+?1\d")  # A long integer, such as 1.234567890123e+15
 
 _BYTES_KEYS = frozenset({"$base64", "$text", "body_base64", "data_base64"})
 """The keys under which `typed_json`, JSON Lines and CloudEvents store bytes or escaped text."""
+# The headers in which Celery previews a task's arguments, each with the placeholder that reveals no argument.
 _REPR_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
-"""Celery's truncated previews of a task's arguments, and the values that say nothing about them."""
+# One member can make another secret: {"name": "password"} makes "value" secret. If an object was not read completely,
+# assume the worst case, which is that it has all of these members.
 _UNREAD_SIBLINGS = {"name": "password", "kty": "RSA", "__type__": "base64", "properties": {"body_encoding": "base64"}}
-"""The worst that the unread members of an object could say about the others."""
 _REASONS = {
     Gap.TOO_DEEP: "Values that are nested too deeply to be masked are hidden.",
     Gap.TOO_LARGE: "Values beyond the size that can be masked are hidden.",
@@ -62,11 +80,13 @@ _REASONS = {
 
 
 class Masked(str):
-    """The text that is shown instead of a key or value. It contains `MASK`.
+    """A string that is shown in place of a secret key or value. It contains `MASK`, and remembers the original.
 
     Attributes:
-        original: What it replaces, or a `Gap`. Only the audited reveal and the editor may use it.
-        is_by_position: The value is masked because of its key or its neighbours, and might be shown elsewhere.
+        original: The unmasked value, or a `Gap` if the value was not read. Only the audited reveal action and the
+            payload editor may use it.
+        is_by_position: True if the value is masked because of its key or its neighbours, rather than its own text. The
+            same value might be shown if it were moved elsewhere in the document.
     """
 
     __slots__ = ("is_by_position", "original")
@@ -85,9 +105,9 @@ class MaskedJSON:
     """A masked document.
 
     Attributes:
-        value: The result of `mask`, or None if nothing can be shown.
+        value: The parsed document with its secrets masked, or None if nothing can be shown.
         hidden_reason: A sentence that says why all or part of the document was not examined and is hidden, or "".
-        is_decoded: The document is a decoder's view of bytes that are not JSON.
+        is_decoded: The stored bytes were not JSON, and a configured decoder has converted them to this document.
         has_decoder_error: A configured decoder has raised an exception. It may succeed later.
         secrets: Each masked value, including those of JSON inside strings. See `masking.quoted`.
     """
@@ -105,16 +125,18 @@ class MaskedJSON:
 
     @property
     def is_hidden(self) -> bool:
+        """True if no part of the document can be shown. `hidden_reason` says why."""
         return self.value is None and bool(self.hidden_reason)
 
     def get(self, key: str) -> "MaskedJSON | None":
-        """Return a member of an object, or None if there is no such member."""
+        """Return the value under `key` as a document, or None if this is not an object or lacks the key."""
         return MaskedJSON(self.value[key]) if isinstance(self.value, dict) and key in self.value else None
 
     def iter_secrets(self, max_pointer: int = 500) -> Iterator[tuple[str, Masked]]:
-        """Yield each masked value whose original was read, with its JSON Pointer, unless that is too long.
+        """Yield (JSON Pointer, masked value) for each secret whose original value is available.
 
-        The pointers consist of masked keys, so they can be shown.
+        The pointers are built from masked keys, so they are safe to show. Secrets whose pointer is longer than
+        `max_pointer` characters are skipped.
         """
 
         def visit(value: Any, pointer: str) -> Iterator[tuple[str, Masked]]:
@@ -138,14 +160,16 @@ def mask_json(
     parameters: str = "",
     only: Set[str] | None = None,
 ) -> MaskedJSON:
-    """Mask a JSON text of any size and depth. Any other text is hidden.
+    """Parse a JSON text and mask its secrets. Invalid JSON is hidden, as are parts that exceed the limits.
 
     Args:
         text: The text to mask.
         is_complete: False if `text` is only the beginning of the document.
-        max_steps: The `Budget` that all its keys and values share.
-        parameters: If the text is the payload of a task, the names of its positional arguments. See `common.calls`.
-        only: The keys that the caller reads, at any depth. Other members may be left out, which saves time.
+        max_steps: The limit on the work for the whole document. See `queues.masking.text.Budget`.
+        parameters: If the text is the payload of a task, the names of its positional arguments, such as "user,
+            password". See `deadletters.common.calls`.
+        only: The keys that the caller needs, at any depth. Other members may be left out of the result, which saves
+            time. None keeps all members.
     """
     value, gap = read_document(text, max_values=MAX_VALUES, is_complete=is_complete)
     if gap is Gap.INVALID:
@@ -158,10 +182,14 @@ def mask_json(
 
 
 def mask(value: Any, parameters: str = "") -> Any:
-    """Return a copy of a parsed value in which each secret is a `Masked` text. The caller limits the value's size.
+    """Return a copy of a parsed JSON value in which each secret is replaced by a `Masked` string.
 
-    Objects become dicts with the same number and order of members. A key that would repeat an earlier one gets a
-    suffix such as " (2)". NUL and lone surrogates are escaped. For `parameters`, see `mask_json`.
+    Objects become dicts with the same number and order of members. A key that would repeat an earlier key gets a suffix
+    such as " (2)". NUL characters and lone surrogates are escaped.
+
+    Args:
+        value: The value to mask. The caller must limit its size.
+        parameters: If the value is the payload of a task, the names of its positional arguments, as for `mask_json`.
     """
     walker = _Walker(characters_left=sys.maxsize, values_left=sys.maxsize, budget=Budget())
     return walker.visit_payload(value, parameters)
@@ -169,17 +197,25 @@ def mask(value: Any, parameters: str = "") -> Any:
 
 @dataclass(kw_only=True)
 class _Walker:
-    """Masks one document.
+    """Masks one JSON document by walking it recursively. Start at `visit_payload`.
+
+    The `visit` methods return masked copies. The `mark` methods run before them on the arguments of tasks, and record
+    in `secret_arguments` which arguments must be masked although their own key does not say so.
 
     Attributes:
-        characters: How many more characters may be examined.
-        values: How many more values may be read from JSON inside strings.
-        budget: How much more work the rules may do.
-        only, masked_keys: See `mask_json`. Those few keys are masked only once.
-        masks: How many keys and values have been masked.
-        secret_arguments: By their `id()`, the `args` and `kwargs` of tasks, with the indexes or keys of their secrets.
-        linked_parameters: The parameters of the tasks whose signatures may be in the document, in each build.
-        masks_unnamed: The task was unregistered, so any positional string without a name may be a secret.
+        characters_left: How many more characters may be examined.
+        values_left: How many more values may be read from JSON inside strings.
+        budget: How much more work the masking rules may do.
+        only: The keys that the caller needs, or None for all keys.
+        masked_keys: If `only` is set, a cache of the masked form of each key.
+        mask_count: How many keys and values have been masked or hidden so far.
+        secrets: The values that have been masked so far.
+        escape_level: How many JSON strings enclose the current value. 0 in the document itself.
+        hidden_reason: The first reason for which a value was hidden without being examined, or None.
+        secret_arguments: Maps the `id()` of a list or object to (that container, its marked indexes or keys).
+        linked_parameters: For each task that a signature in the document may call, its parameter names in each build.
+        masks_unnamed: True if a worker has reported the task as unregistered. Its parameter names may then be unknown,
+            so every positional string without a name is masked.
     """
 
     characters_left: int
@@ -196,7 +232,9 @@ class _Walker:
     masks_unnamed: bool = False
 
     def visit_payload(self, payload: Any, parameters: str) -> Any:
+        """Mark the secret task arguments of a whole document, and return its masked copy."""
         if parameters and isinstance(payload, Mapping | list | tuple):
+            # The payload is an object with `args` and `kwargs`, or Celery's list [args, kwargs, ...].
             call = _get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False))
             self.masks_unnamed = parameters.endswith(UNREGISTERED)
             if self.masks_unnamed:
@@ -211,7 +249,8 @@ class _Walker:
         members = dict(_get_pairs(payload))
         is_hook_message = {"dead_letter_id", "occurrence_count", "failure"} <= members.keys()
         if is_hook_message:
-            # The message of a dead-letter hook copies an error, which can quote the secrets of another payload.
+            # A message for an `on_dead_letter` hook has a copy of the letter's error. That error can quote secrets from
+            # the letter's payload, which is not available here.
             self.secret_arguments[id(members["failure"])] = members["failure"], {"text", "detail"}
         return self.visit(payload)
 
@@ -221,12 +260,16 @@ class _Walker:
         return marks
 
     def mark_arguments(self, call: Sequence[tuple[Any, Any]], parameters: str, skip: int = 0) -> None:
-        """Find the arguments that would be masked if they had all been passed by keyword.
+        """Mark the arguments of a task call that are secret according to their parameter names.
 
-        Unlike `read_arguments`, this accepts a call that is truncated or has duplicate keys. The first `skip`
-        positional arguments are not in the call yet.
+        Unlike `deadletters.common.calls.read_arguments`, this accepts a call that is truncated or has duplicate keys.
+
+        Args:
+            call: The (key, value) pairs of the object that holds `args` and `kwargs`.
+            parameters: The names of the positional parameters, such as "user, password".
+            skip: How many positional arguments Celery will insert before those in `call`.
         """
-        arguments = []
+        arguments = []  # (container, index or key in the container, parameter name, value)
         for member, part in call:
             if member == "kwargs":
                 arguments += [(part, key, key, value) for key, value in _get_pairs(part)]
@@ -241,7 +284,13 @@ class _Walker:
                 self.get_marks(part).add(key)
 
     def mark_hidden(self, call: Sequence[tuple[Any, Any]], hidden_arguments: Collection[str]) -> None:
-        """Mark the arguments of a call that its sender has hidden. `members` has the words that follow `HIDDEN`."""
+        """Mark the arguments that the task's sender hid from logs with Celery's `argsrepr` or `kwargsrepr`.
+
+        Args:
+            call: The (key, value) pairs of the object that holds `args` and `kwargs`.
+            hidden_arguments: Contains "args" or "kwargs" to mark all arguments of that type. An entry such as "args:0"
+                or "kwargs:order_id" exempts one argument.
+        """
         for member, part in call:
             if member in hidden_arguments:
                 keys = range(len(part)) if type(part) in (list, tuple) else dict(_get_pairs(part))
@@ -249,7 +298,7 @@ class _Walker:
                 self.get_marks(part).update(hidden)
 
     def mark_hidden_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
-        """If an object is a Celery signature, mark the arguments for which its options have a repr."""
+        """If the object is a Celery signature with the option `argsrepr` or `kwargsrepr`, mark those arguments."""
         members = dict(pairs)
         if "task" in members and (options := dict(_get_pairs(members.get("options")))):
             hidden = [member for member, name in REPR_HEADERS.items() if options.get(name) is not None]
@@ -259,10 +308,14 @@ class _Walker:
             self.mark_hidden(pairs, hidden)
 
     def mark_unnamed(self, call: Sequence[tuple[Any, Any]], parameters: str = "") -> None:
-        """Mark unnamed positional strings as secrets, also inside lists. Objects are masked by their keys."""
+        """Mark each positional string argument whose parameter name is unknown, including strings in nested lists.
+
+        Objects are not marked, because their keys show which of their values are secret.
+        """
         pending: list[tuple[Any, int]] = []
         for member, part in call:
-            if member in ("args", "it") and type(part) in (list, tuple):  # "it" has the rows of Celery's maps.
+            # Celery's `map`, `starmap` and `chunks` keep the arguments of their calls under the key "it".
+            if member in ("args", "it") and type(part) in (list, tuple):
                 names = name_positions(parameters, len(part))
                 pending += [(part, index) for index, name in enumerate(names) if not name.isidentifier()]
         while pending:
@@ -274,7 +327,7 @@ class _Walker:
                 self.get_marks(part).add(index)
 
     def mark_workflow_step(self, pairs: Sequence[tuple[Any, Any]]) -> None:
-        """If an object is a step of an unregistered task's workflow, mark its unnamed positional strings."""
+        """If the object is a Celery signature, mark its positional strings whose parameter names are unknown."""
         if task := dict(pairs).get("task"):
             parameters = self.linked_parameters.get(task, [""])[0] if isinstance(task, str) else ""
             self.mark_unnamed(pairs, parameters)
@@ -284,7 +337,8 @@ class _Walker:
         members = dict(pairs)
         task = members.get("task")
         if isinstance(task, str) and task in self.linked_parameters:
-            # Celery may prepend a result, or for an error callback the request, the exception and the traceback.
+            # Unless the signature is immutable, Celery may prepend 1 argument (the previous result) or 3 (the request,
+            # exception and traceback, for an error callback). Try each case.
             prepended_counts = (0,) if members.get("immutable") is True else (0, 1, 3)
             for skip in prepended_counts:
                 for parameters in self.linked_parameters[task]:
@@ -294,7 +348,10 @@ class _Walker:
             self.mark_mapped_arguments(mapped_signature.get("task"), members["it"])
 
     def mark_mapped_arguments(self, task: Any, rows: Sequence[Any]) -> None:
-        """Find the secrets in the rows of Celery's `starmap` and `chunks`, or in the single arguments of its `map`."""
+        """Mark the secret arguments in a Celery `map`, `starmap` or `chunks`, which calls `task` once for each row.
+
+        A row is a list of arguments for `starmap` and `chunks`, and a single argument for `map`. Both forms are tried.
+        """
         if not isinstance(task, str):
             return
         for parameters in self.linked_parameters.get(task, ()):
@@ -305,12 +362,13 @@ class _Walker:
                     self.get_marks(rows).add(index)
 
     def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
+        """Return the masked copy of any value. With `is_secret`, mask the whole value without examining it."""
         if is_secret:
             self.mask_count += 1
             self.secrets.append(Masked(MASK, value, is_by_position=True))
             return self.secrets[-1]
         if isinstance(value, Gap):
-            # Broken JSON is found only inside strings. The sender's text ends there, so it is not a limit of ours.
+            # Invalid JSON gets here only from inside a string. No limit was exceeded, so it is not reported as hidden.
             return "…" if value is Gap.INVALID else self.hide(value, value)
         if value is None or isinstance(value, bool):
             return value
@@ -328,6 +386,7 @@ class _Walker:
         ]
 
     def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, marks: Set[Any]) -> dict[Any, Any]:
+        """Return the masked copy of an object. The values of the keys in `marks` are always masked."""
         if self.masks_unnamed and depth > 1:
             self.mark_workflow_step(pairs)
         if self.linked_parameters:
@@ -350,11 +409,13 @@ class _Walker:
                 unique_key = Masked(unique_key, original_key)
             result[unique_key] = self.visit(value, depth, is_secret=original_key in secret_keys)
             if original_key in _REPR_HEADERS and original_key in secret_keys:
-                self.secrets.pop()  # The payload tells which of these arguments are secret.
+                # The header previews all arguments, secret or not, so do not list it as a secret. The secret
+                # arguments are found in the payload.
+                self.secrets.pop()
         return result
 
     def visit_keys(self, pairs: Sequence[tuple[Any, Any]], depth: int) -> tuple[Sequence[tuple[Any, Any]], list[Any]]:
-        """Return the members of an object that `only` selects, and their masked keys."""
+        """Return (the members to keep, their masked keys). If `only` is set, other members may be dropped."""
         if self.only is None or self.escape_level:
             return pairs, [self.visit(key, depth) for key, _ in pairs]
         selected = [(key, value) for key, value in pairs if key in self.only or len(key) > _MAX_NAME_LENGTH]
@@ -362,6 +423,7 @@ class _Walker:
         return selected, [self.masked_keys[key] for key, _ in selected]
 
     def visit_scalar(self, value: Any, depth: int) -> Any:
+        """Return the masked copy of a string or number. Hide the value if it is too large to examine."""
         text = value.text if isinstance(value, RawJSON) else str(value)
         max_length = MAX_CHARACTERS if isinstance(value, str) else _MAX_DIGITS
         if len(text) > min(self.characters_left, max_length):
@@ -370,7 +432,7 @@ class _Walker:
         if isinstance(value, str):
             masked = self.mask_string(text, depth)
         else:
-            if _SCIENTIFIC_INTEGER.fullmatch(text):  # A card number that has passed through a double.
+            if _SCIENTIFIC_INTEGER.fullmatch(text):  # It may be a card number that was converted to a float.
                 text = f"{Decimal(text):f}"
             masked = mask_text(text)
         if masked == TOO_COMPLEX:
@@ -382,7 +444,11 @@ class _Walker:
         return self.secrets[-1]
 
     def mask_string(self, text: str, depth: int) -> str:
-        """Mask the JSON documents in a text by their structure, and then the text as a whole."""
+        """Mask a string, which may have JSON embedded in it, as in `Request failed: {"password": "x"}`.
+
+        Each embedded document is parsed and masked first. The rules for free text then run on the result, unless the
+        whole string was one valid document.
+        """
         parts: list[str] = []
         copied = 0  # `parts` replaces the text before this offset.
         index = 0  # The search for the next document starts here.
@@ -409,6 +475,7 @@ class _Walker:
         return mask_text("".join(parts) + text[copied:], self.budget)
 
     def hide(self, value: Any, reason: Gap) -> Masked:
+        """Return a placeholder for a value that cannot be examined, and record the reason."""
         self.mask_count += 1
         self.hidden_reason = self.hidden_reason or reason
         return Masked(_describe(reason), value)
@@ -419,7 +486,7 @@ def _describe(reason: Gap) -> str:
 
 
 def _get_pairs(value: Any) -> Sequence[tuple[Any, Any]]:
-    """Return the members of an object. Any other value has none."""
+    """Return the (key, value) pairs of a JSON object, or an empty sequence for any other value."""
     if isinstance(value, Mapping):
         return list(value.items())
     if isinstance(value, JSONObject):
@@ -428,7 +495,11 @@ def _get_pairs(value: Any) -> Sequence[tuple[Any, Any]]:
 
 
 def _unwrap(value: Any) -> Any:
-    """Return a value as the rules expect it: an object as a dict, and a name that was sent as bytes as its text."""
+    """Convert a parsed value to the form that the masking rules expect.
+
+    A `JSONObject` without duplicate keys becomes a dict. A wrapper for bytes, such as `{"$bytes": "password"}`, becomes
+    its text, so that a field name is recognised even if it was sent as bytes.
+    """
     if isinstance(value, JSONObject) and len(members := dict(value)) == len(value):
         value = members
     match value:
@@ -438,14 +509,17 @@ def _unwrap(value: Any) -> Any:
 
 
 def _find_secret_members(pairs: Sequence[tuple[Any, Any]], unread: Set[Any]) -> set[Any]:
-    """Return the keys of an object whose values must be masked. They include the `unread` keys."""
+    """Return the keys of an object whose values must be masked.
+
+    `unread` has the keys that were too long to examine. They are always part of the result.
+    """
     items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
-    # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
+    # `JSONReader` and `to_json_safe` add the key "…" to an object when they leave out some of its members.
     if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
         items += _UNREAD_SIBLINGS.items()
     keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
     members = dict(items)
-    if "key_number" in members:  # The bytes of a Kafka record's key, as an integer.
+    if "key_number" in members:  # A Kafka record's key as an integer. It would reveal a masked key.
         text = members.get("key")
         if "key" in keys or (isinstance(text, str) and mask_text(text) != text):
             keys.add("key_number")
@@ -453,7 +527,7 @@ def _find_secret_members(pairs: Sequence[tuple[Any, Any]], unread: Set[Any]) -> 
 
 
 def _find_opaque_keys(items: Sequence[tuple[Any, Any]]) -> set[Any]:
-    """Return the keys whose values hold other data in a form in which the rules cannot find secrets."""
+    """Return the keys whose values are encoded or abbreviated, such as Base64, so that the rules cannot check them."""
     keys = set()
     for key, value in items:
         if key in _BYTES_KEYS or (key in _REPR_HEADERS and value != _REPR_HEADERS[key]):

@@ -1,7 +1,14 @@
-"""Hide the values that are masked in a message where its errors quote them, as PostgreSQL quotes a failing row.
+"""Hide a message's secrets where its error text repeats them.
 
-A mask in a predictable place would tell the reader what it replaces. So the more a value looks like an ordinary word,
-the fewer places are searched for it.
+For example, PostgreSQL reports "Failing row contains (7, ann, x)". Nothing in that text says that "x" is a password,
+but the payload does. So `Secrets` collects the values that were masked in the payload, and searches errors for them.
+
+A mask can itself reveal a secret: in "Traceback (most •••••• call last)", the password is obviously "recent". So the
+more a secret looks like an ordinary word, the fewer places are searched for it:
+
+- A long or random-looking secret is hidden even inside other words and in the source lines of a traceback.
+- Any other secret is hidden only as a whole word, and not in stack frames.
+- A very short secret must also be delimited like a value, for example by quotes.
 """
 
 import json
@@ -19,20 +26,29 @@ from queues.masking.secrets.formats import Span
 from queues.masking.secrets.values import is_empty, is_known_word, looks_generated
 from queues.masking.text import MASK, MAX_TEXT_LENGTH, TOO_COMPLEX, mask_text
 
-_MIN_LENGTH = 3
+_MIN_LENGTH = 3  # Shorter secrets are not searched for.
+# A truncated secret is recognised by this many of its first or last characters. Comparing more characters would let a
+# sender guess them one by one.
 _PART_LENGTH = 8
-"""A truncated value is recognised by this many characters. Comparing more would let a sender guess them one by one."""
-_MAX_CUT_DISTANCE = 8_000
+_MAX_CUT_DISTANCE = 8_000  # How far from those characters the ellipsis of a truncated secret may be.
+# An error that exceeds either of these limits is replaced with `TOO_COMPLEX`.
 _MAX_SEARCHED_CHARACTERS = 200_000_000
 _MAX_MATCHES = 5_000
 
+# A very short secret: up to 3 characters, or up to 5 letters.
 _SHORT = re.compile(r".{,3}|[A-Za-z]{,5}")
+# An ordinary key, such as "user_name". Any other key of a masked object is treated as secret data, as in a dictionary
+# whose keys are e-mail addresses.
 _FIELD_NAME = re.compile(r"[A-Za-z_-]++\d?")
-"""Any other key is data, as in a dictionary of e-mail addresses."""
+# A secret that is unlikely to occur by chance: 8 or more characters that mix digits with others, or 20 or more.
 _DISTINCTIVE = re.compile(r"(?=.*\d)(?=.*\D).{8}|.{20}", re.DOTALL)
+# The delimiters before and after a value, as in `=x;`, `(x,` or `"x"`.
 _BEFORE_VALUE = re.compile(r"""(?:\A|['"`(\[=]|[,:] ?)\Z""")
 _AFTER_VALUE = re.compile(r"""\\*+['"`)\],;&}@\r\n]|\Z""")
+# An offset between two letters or digits. It does not count after an escape, such as \n or %20, or the option -p.
 _INSIDE_WORD = re.compile(r"(?<=[^\W_])(?<!\\[nrt])(?<!%[0-9A-F]{2})(?<!\\x[0-9a-f]{2})(?<! -p)(?=[^\W_])")
+# The predictable parts of a stack trace: a Python frame with its source lines, a Java or .NET frame ("at ..."), the
+# name of an exception class, and Python's heading.
 _FRAME = re.compile(
     r"""
       ^ (?P<indent> [ |]*+ ) File[ ]"[^"\n]*+",[ ]line[ ].*+ (?P<source> (?> \n (?P=indent) [ ].*+ )*+ )
@@ -43,19 +59,25 @@ _FRAME = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 _ELLIPSIS = re.compile(r"\.\.\.|…")
+# The last few characters before the truncation marker of `deadletters.common.text`.
 _BEFORE_OUR_CUT = re.compile(rf"[^•\n]{{1,{_PART_LENGTH - 1}}}(?=\n?… \(truncated, )")
 
 
 class Secrets:
-    """The masked values of a message's payload and metadata. Never use an edited payload: edits could test guesses."""
+    """Hides the values that were masked in a message's payload and metadata wherever an error repeats them.
+
+    Never pass a payload that a user has edited. The user could put a guess in a secret field, and see whether the guess
+    is then masked in the error.
+    """
 
     def __init__(self, *documents: MaskedJSON) -> None:
         self._masks = [masked for document in documents for masked in document.secrets]
         self.has_decoder_error = any(document.has_decoder_error for document in documents)
-        """True if another attempt could find more secrets."""
+        """True if a payload decoder has failed, so that a later attempt could find more secrets."""
 
     @cached_property
     def _spellings(self) -> set[str]:
+        """The strings to search errors for: each secret in plain, escaped and URL-encoded forms."""
         values = {value.strip() for masked in self._masks for value in _iter_hidden(masked)}
         # An error may quote only the token of "Bearer x", or one cookie of several.
         values |= {part for value in values for part in re.split(r"[\s;,=:]+", value) if looks_generated(part)}
@@ -69,11 +91,14 @@ class Secrets:
 
     @property
     def is_empty(self) -> bool:
-        """True if `hide` changes no text."""
+        """True if there are no secrets to search for, so that `hide` returns every text unchanged."""
         return not self._spellings
 
     def hide(self, text: str) -> str:
-        """Return an error without the secrets that it quotes. It must still be masked like any other text."""
+        """Return an error text with the message's secrets masked.
+
+        The caller must still pass the result to `mask_text`, because the text can contain other secrets.
+        """
         if not text or not self._spellings:
             return text
         head = text[: 2 * MAX_TEXT_LENGTH]
@@ -86,25 +111,31 @@ class Secrets:
         return mask_text(text, known=spans) if spans else text
 
     def hide_in_json(self, value: Any) -> Any:
-        """Apply `hide` to the keys and values of a masked document."""
+        """Return a copy of an already masked JSON value, with `hide` applied to every key and value."""
         if not self._masks:
             return value
         if isinstance(value, dict):
             return {self.hide_in_json(key): self.hide_in_json(item) for key, item in value.items()}
         if isinstance(value, list):
             return [self.hide_in_json(item) for item in value]
-        text = str(getattr(value, "text", value))
+        text = str(getattr(value, "text", value))  # A `RawJSON` number keeps its digits in `text`.
         hidden = self.hide(text)
         if hidden == text:
             return value
         return Masked(hidden, getattr(value, "original", value))
 
     def _find(self, text: str) -> Iterator[Span]:
-        """Yield the offsets of the secrets. A rejected match is an empty span, so that the caller can count it."""
+        """Yield the (start, end) offsets of the secrets in `text`.
+
+        A match that is rejected, such as one inside another word, is yielded as an empty span. The caller can then
+        count it towards `_MAX_MATCHES`.
+        """
         if "… (truncated, " in text:  # Too little of a secret may be left to recognise it.
             yield from (match.span() for match in _BEFORE_OUR_CUT.finditer(text))
         if not any(_may_quote(text, secret) for secret in self._spellings):
             return
+        # Make two copies in which line breaks overwrite the stack frames, so that offsets stay valid. `with_source`
+        # keeps the frames' lines of source code.
         messages = _FRAME.sub(lambda frame: "\n" * len(frame[0]), text)
         with_source = _FRAME.sub(lambda frame: (frame["source"] or "").rjust(len(frame[0]), "\n"), text)
         has_ellipsis = _ELLIPSIS.search(messages)
@@ -119,6 +150,8 @@ class Secrets:
 
 
 class _UnknownSecrets(Secrets):
+    """Stands in for the secrets of a payload that was not read. Any error might quote one, so it is hidden whole."""
+
     is_empty = False
 
     def hide(self, text: str) -> str:
@@ -131,8 +164,13 @@ UNKNOWN_SECRETS: Secrets = _UnknownSecrets()
 
 
 def _iter_hidden(masked: Masked) -> Iterator[str]:
-    """Yield the strings and numbers that a mask replaces, or the masked parts of a string such as a URL."""
+    """Yield the original strings that `masked` conceals.
+
+    If a whole value was masked, these are the strings and numbers anywhere inside it. If only parts of a string were
+    masked, such as the password in a URL, they are those parts.
+    """
     if masked != MASK:
+        # The secrets are the parts of the original that lie between the parts that are still shown.
         first, *middle, last = masked.split(MASK) if MASK in masked else ("", "")
         rest = str(masked.original).removeprefix(first).removesuffix(last)
         position = 0
@@ -157,7 +195,10 @@ def _iter_hidden(masked: Masked) -> Iterator[str]:
 
 
 def _spell(value: str) -> Iterable[str]:
-    """Return a value as Python, JSON, SQL and URLs write it. An error's repr() may escape that once more."""
+    """Return the forms in which an error might quote `value`: plain, or escaped for Python, JSON, SQL or a URL.
+
+    Forms that are escaped twice are included, because the `repr()` of an error escapes its text again.
+    """
     if value.isascii() and value.isalnum():
         return [value]
     data = make_storable(value).encode()
@@ -170,7 +211,10 @@ def _spell(value: str) -> Iterable[str]:
 
 
 def _may_quote(text: str, secret: str) -> bool:
-    """Return False if neither end of a secret can be in a text, even after line breaks have replaced its frames."""
+    """Return True if `text` might contain `secret`, whole or truncated. This is a cheap check before the search.
+
+    A secret with a line break always passes, because the search replaces stack frames with line breaks.
+    """
     return "\n" in secret or secret[:_PART_LENGTH] in text or secret[-_PART_LENGTH:] in text
 
 
@@ -182,14 +226,20 @@ def _find_all(text: str, part: str) -> Iterator[Span]:
 
 
 def _stands_alone(text: str, start: int, end: int) -> bool:
-    """Return True for a whole word. A short one must also be delimited like a value."""
+    """Return True if `text[start:end]` is not part of a longer word.
+
+    A very short match must also be between delimiters, such as quotes, brackets or commas.
+    """
     if _SHORT.fullmatch(text, start, end):
         return bool(_BEFORE_VALUE.search(text, max(start - 2, 0), start) and _AFTER_VALUE.match(text, end))
     return not _INSIDE_WORD.match(text, start) and not _INSIDE_WORD.match(text, end)
 
 
 def _find_truncated(text: str, secret: str) -> Iterator[Span]:
-    """Yield the offsets from the start of a secret to an ellipsis, and from an ellipsis to its end."""
+    """Yield the (start, end) offsets of shortened copies of `secret`, such as "its start..." or "...its end".
+
+    If the start or end of the secret occurs without an ellipsis nearby, the span is empty.
+    """
     reach = min(len(secret), _MAX_CUT_DISTANCE) + len("...") - 1
     for start, end in _find_all(text, secret[:_PART_LENGTH]):
         ellipsis = _ELLIPSIS.search(text, end, start + reach + 1)

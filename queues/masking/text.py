@@ -1,7 +1,11 @@
-"""Mask secrets in payloads, headers and error messages.
+"""Mask secrets in free text, and decide which fields of a payload or its headers are secret.
 
-Masking is a heuristic based on field names and well-known formats; the rules are in `queues.masking.secrets`. The
-MASK_KEYS and MASK_PATTERNS settings add to them, and MASK_EXEMPT_KEYS exempts field names.
+Start at `mask_text`. It asks the rules in `queues.masking.secrets` for the (start, end) offsets, or *spans*, of the
+secrets in a text, and replaces each span with `MASK`. The text is untrusted, so a `Budget` limits that work.
+`find_secret_keys` and `is_secret_item` apply the rules to structured data.
+
+Masking is a heuristic based on field names and well-known formats. The MASK_KEYS and MASK_PATTERNS settings add to the
+rules, and MASK_EXEMPT_KEYS exempts field names.
 """
 
 import re
@@ -28,8 +32,11 @@ MAX_TEXT_LENGTH = 1_000_000
 """The part of a text beyond this number of characters is hidden."""
 TOO_COMPLEX = f"{MASK} (hidden: too complex to mask)"
 """Replaces a text that would exceed its `Budget`."""
+# The size of a default `Budget`.
 MAX_STEPS = 4_000_000
 
+# The cost of examining one possibly secret name, and one trigger. A trigger is a substring, such as "://", that makes
+# `find_by_syntax` run a pattern.
 _STEPS_PER_NAME = 80
 _STEPS_PER_TRIGGER = 30
 _TRUNCATION_MARGIN = 4_000
@@ -38,24 +45,27 @@ _PARTIAL_SECRET_LENGTH = 200
 """Where a text is cut, this many characters could be the start of a secret that is too short to be recognised."""
 _MAX_DECODINGS = 3
 """How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
-_MAX_PASSES = 4
-_MAX_PLAIN_LENGTH = 200
-_MIN_TRACE_LENGTH = 2_000
-_MAX_QUICK_LENGTH = 250_000
+_MAX_PASSES = 4  # A text that still changes in the last pass of the rules is hidden as `TOO_COMPLEX`.
+_MAX_PLAIN_LENGTH = 200  # Texts up to this length are cached by `_is_plain`.
+_MIN_TRACE_LENGTH = 2_000  # Texts from this length on are probably stack traces, and are cached by `_scan_trace`.
+_MAX_QUICK_LENGTH = 250_000  # `mentions_secret` does not search a longer text.
 _PRIVATE_KEY_MEMBERS = frozenset({"d", "p", "q", "dp", "dq", "qi", "k"})
 """The secret members of a JSON Web Key (RFC 7518)."""
 
+# A text without any of these characters is a single word, so the rules that need a name or a context are skipped.
 _SYNTAX_CHARACTER = re.compile(r"[\s=:/<({$]")
-_ESCAPE = re.compile(r"%[0-9a-fA-F]{2}")
+_ESCAPE = re.compile(r"%[0-9a-fA-F]{2}")  # A percent-encoded byte, such as %20
 # A terminal colour, or a control character that was escaped when the text was stored.
 _CONTROL_SEQUENCE = re.compile(r"(?:\x1b|\\x1b|\\u001b)\[[\d;]{0,20}+m|\\x[01][0-9a-f]")
 _URL_PART = re.compile(r"""[^\s,;&"'<>]*+""")  # The rest of one name=value pair of a query string.
-_FIELD_NAME = re.compile(r"[\w.\[\]-]{1,100}")
+_FIELD_NAME = re.compile(r"[\w.\[\]-]{1,100}")  # Such as user[password] or --api-key
+# A URL with credentials ("@"), a webhook or bot path, or a query string.
 _URL_WITH_SECRET = re.compile(r'://[^\s"]{0,200}?(?:@|hook|/bot|\?)')
-_NAME_START = re.compile(r"[\w. -]++")  # Matches reversed text.
+_NAME_START = re.compile(r"[\w. -]++")  # The part of a name before a given offset. Matches reversed text.
 _LONG_WORD = re.compile(r"(?<![\w.+-])[\w.+-]{1000,}+")
 
-# This is read on import, because an upgrade can replace the files while this process still runs the old rules.
+# A hash of the source code of the rules. It is computed on import, because an upgrade can replace the files while this
+# process still runs the old rules.
 _SOURCE_HASH = sha256(
     b"".join(path.read_bytes() for path in [Path(__file__), *sorted(Path(secrets.__file__).parent.glob("*.py"))])
     + f"{TOKEN_PATTERN.pattern}{SOURCE_TOKEN_PATTERN.pattern}".encode()
@@ -68,10 +78,11 @@ class _BudgetExceeded(Exception):
 
 @dataclass
 class Budget:
-    """Limits the work on one text, or on several that share it. Hostile text can take 100 times as long as prose.
+    """A limit on the work of masking, for one text or shared by several texts.
 
-    A step is about the work of reading one character of prose. The first reading of a text is free, so its length
-    needs a limit of its own.
+    The limit is needed because hostile text can take 100 times as long to mask as prose. It is measured in steps, and
+    one step is about the work of reading one character of prose. The first pass over a text is not charged by length,
+    so the length must be limited separately.
     """
 
     steps: int = MAX_STEPS
@@ -83,7 +94,13 @@ class Budget:
 
 
 class _Rules:
-    """The rules that depend on the settings."""
+    """The masking rules that depend on the settings, in compiled form.
+
+    Attributes:
+        names: The built-in secret field names, adjusted by MASK_KEYS and MASK_EXEMPT_KEYS.
+        patterns: The regular expressions of MASK_PATTERNS.
+        version: A hash of these settings and of the source code of the built-in rules.
+    """
 
     def __init__(self, keys: Sequence[str], exempt_keys: Sequence[str], patterns: Sequence[str]) -> None:
         self.names = Names(keys, exempt_keys)
@@ -107,7 +124,7 @@ def _get_rules() -> _Rules:
 
 
 def get_rules_version() -> str:
-    """Return a short hash that changes with the built-in rules and the settings, and is equal in all processes."""
+    """Return a short hash of the built-in masking rules and the masking settings, for use in cache keys."""
     return _get_rules().version
 
 
@@ -117,11 +134,15 @@ def is_secret(key: str) -> bool:
 
 
 def mentions_secret(text: str) -> bool:
-    """Return True if a text has a secret name, or a URL that may hold a secret. Much faster than masking it."""
+    """Return True if a text contains a secret field name, or a URL that may hold a secret.
+
+    This check is much faster than masking the text. A very long text is not searched, and returns True.
+    """
     if len(text) > _MAX_QUICK_LENGTH:
         return True
     names = _get_rules().names
     for fragment in names.fragment.finditer(fold_case(text)):
+        # The match can start in the middle of a name, such as "key" in "api_key", so extend it to the left.
         start, end = fragment.span()
         text_before = text[max(start - 100, 0) : start]
         if prefix := _NAME_START.match(text_before[::-1]):
@@ -132,15 +153,16 @@ def mentions_secret(text: str) -> bool:
 
 
 def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
-    """Given the (key, value) items of an object, return the keys whose values must be masked.
+    """Return the keys of an object whose values must be masked, given its (key, value) `items`.
 
-    Unlike `is_secret`, this considers the values. It finds "value" in `{"name": "password", "value": "x"}`, and
-    leaves out `{"password": null}`.
+    Unlike `is_secret`, this function also looks at the values. It returns "value" for `{"name": "password", "value":
+    "x"}`, and nothing for `{"password": null}`.
     """
     names = _get_rules().names
+    # A label is a field name that is stored as a value, such as "password" in {"name": "password"}.
     labels = [value for key, value in items if str(key).lower() in NAME_FIELDS and _is_field_name(value)]
     label = next(filter(names.is_secret, labels), None)
-    is_web_key = any(key == "kty" for key, _ in items)
+    is_web_key = any(key == "kty" for key, _ in items)  # Every JSON Web Key has this member.
     return {
         key
         for key, value in items
@@ -151,7 +173,10 @@ def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
 
 
 def is_secret_item(items: Sequence[Any], index: int) -> bool:
-    """Return True if `items[index]` follows its name, as in `["Authorization", "x"]` or `[…, "--password", "x"]`."""
+    """Return True if `items[index]` must be masked because the previous list item is a secret name.
+
+    This covers pairs, such as `["Authorization", "x"]`, and command lines, such as `["login", "--password", "x"]`.
+    """
     if index < 1 or index >= len(items):
         return False
     name = items[index - 1]
@@ -172,16 +197,17 @@ def _is_secret_field(name: str, value: Any, names: Names) -> bool:
 
 
 def mask_tokens(text: str) -> str:
-    """Mask recovery tokens and source tokens, and nothing else."""
+    """Mask only the tokens that Deadletters issues: recovery tokens (`dlr_…`) and source tokens (`dls_…`)."""
     if "dlr_" in text:
         text = TOKEN_PATTERN.sub(MASK, text)
     return SOURCE_TOKEN_PATTERN.sub(MASK, text) if "dls_" in text else text
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:
-    """Return a subject's id for display. A subject whose id is changed by this must not be linked or matched.
+    """Return the masked ID of a subject, which is an entity such as an order that a letter affects.
 
-    The whole id is masked if the type names a secret, such as "api_key", or contains one.
+    The whole ID is masked if `subject_type` is a secret name, such as "api_key", or itself contains a secret. If the
+    result differs from `subject_id`, the caller must not link to the subject or match it in searches.
     """
     if is_secret(subject_type) or mask_text(subject_type) != subject_type:
         return MASK
@@ -189,7 +215,10 @@ def mask_subject(subject_type: str, subject_id: str) -> str:
 
 
 def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> str:
-    """Mask a text and then truncate it to `limit` characters, in time that does not depend on its length."""
+    """Mask a text, and then truncate it to `limit` characters and a truncation marker.
+
+    Only the start of a long text is masked, so the time taken depends on `limit` and not on the length of the text.
+    """
     if len(text) > limit + _TRUNCATION_MARGIN:
         masked = _drop_partial_secret(mask_text(text[: limit + _TRUNCATION_MARGIN], budget))
     else:
@@ -200,9 +229,15 @@ def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> st
 
 
 def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] = ()) -> str:
-    """Mask the secrets in free text, and those at `known` offsets. Masking the result changes nothing.
+    """Return a text with its secrets replaced by `MASK`. Masking the result again changes nothing.
 
-    Returns `TOO_COMPLEX` if the budget is exceeded. The default budget grows with the text's length.
+    Args:
+        text: Any text, such as an error message.
+        budget: Limits the work. The default grows with the length of the text.
+        known: The (start, end) offsets of further secrets that the caller has already found.
+
+    Returns:
+        The masked text, or `TOO_COMPLEX` if the budget is exceeded.
     """
     if len(text) <= _MAX_PLAIN_LENGTH and not known and _is_plain(text, _get_rules()):
         return text
@@ -216,7 +251,10 @@ def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] 
 
 @lru_cache(maxsize=1_024)  # The messages of a batch share their keys, and many of their values.
 def _is_plain(text: str, _rules: _Rules) -> bool:
-    """Return True if masking neither changes a text nor spends any of its budget."""
+    """Return True if masking would neither change a text nor spend any budget.
+
+    `_rules` is only part of the cache key, so that a change of settings does not reuse old results.
+    """
     try:
         return _mask_text(text, Budget(0), ()) == text
     except _BudgetExceeded:
@@ -244,21 +282,29 @@ def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
 
 
 def _drop_partial_secret(masked: str) -> str:
-    """Remove the end of a text that was cut before it was masked."""
+    """Remove the end of a text that was truncated before masking, because it may be the start of a secret."""
     return masked if masked.endswith((MASK, TOO_COMPLEX)) else masked[:-_PARTIAL_SECRET_LENGTH]
 
 
 def _find_secrets(text: str, rules: _Rules, budget: Budget) -> list[Span]:
+    """Return the spans of the secrets in a text, including secrets next to terminal colour codes."""
     spans = _apply_rules(text, rules, budget)
     if ("\\" in text or "\x1b" in text) and _CONTROL_SEQUENCE.search(text):
         # These sequences end with a letter or digit, which would be read as the start of the next word.
         budget.spend(len(text))
+        # Spaces of the same length keep the offsets valid.
         spans += _apply_rules(_CONTROL_SEQUENCE.sub(lambda match: " " * len(match[0]), text), rules, budget)
     return spans
 
 
 class _Scan(NamedTuple):
-    """The result of the searches that read the whole of every text. Line breaks at its end make no difference."""
+    """The results of the searches that have to read a whole text.
+
+    Attributes:
+        key_spans: The offsets of API keys, tokens and card numbers that were recognised by their format.
+        name_count: The number of field names that might be secret.
+        triggers: How often each trigger of `find_by_syntax`, such as "://", occurs in the text.
+    """
 
     key_spans: Sequence[Span]
     name_count: int
@@ -274,11 +320,13 @@ def _scan(text: str, rules: _Rules) -> _Scan:
     )
 
 
+# A letter from a broker has its stack trace twice: in a header and, without the last line break, as its error. This
+# cache saves the second scan. Trailing line breaks do not affect a scan, so they are stripped from the cache key.
 _scan_trace = lru_cache(maxsize=4)(_scan)
-"""A broker's letter has its stack trace twice: in a header and, without the last line break, as its error."""
 
 
 def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
+    """Run the built-in rules and MASK_PATTERNS once, and return the spans that are not masked yet."""
     if not _SYNTAX_CHARACTER.search(text):
         spans = list(find_keys(text))
     else:
@@ -300,21 +348,23 @@ def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
 
 
 def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[Span]:
-    """Yield the offsets from each percent-encoded secret to the end of its part of the URL.
+    """Yield the spans of the secrets that appear only after percent-decoding, as in `password%3Dx`.
 
-    The rest is masked too, because an encoded delimiter such as %20 or %26 may belong to the secret.
+    Each span is extended to the end of its URL parameter, because an encoded delimiter such as %20 or %26 may belong to
+    the secret.
     """
     decoded = text
     layers: list[list[int]] = []
     while len(layers) < _MAX_DECODINGS and _ESCAPE.search(decoded):
         budget.spend(len(decoded) + 4 * decoded.count("%"))
-        # Each escape becomes one character. These are their offsets in the decoded text.
+        # Each escape shrinks from 3 characters to 1. Record the offsets of the escapes in the decoded text.
         layers.append([match.start() - 2 * index for index, match in enumerate(_ESCAPE.finditer(decoded))])
         decoded = _ESCAPE.sub(lambda match: chr(int(match[0][1:], 16)), decoded)
     if not layers:
         return
     position = 0
     for start, end in sorted(_find_secrets(decoded, rules, budget)):
+        # Convert the span back to offsets in `text`, by adding 2 characters for each escape before it.
         for offsets in reversed(layers):
             start += 2 * bisect_left(offsets, start)
             end += 2 * bisect_left(offsets, end)
@@ -324,7 +374,7 @@ def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[
 
 
 def _replace(text: str, spans: Iterable[Span]) -> str:
-    """Replace each span with the mask. Spans that overlap or touch share one."""
+    """Replace each span of a text with `MASK`. Spans that overlap or touch become a single mask."""
     parts: list[str] = []
     position = 0
     for start, end in sorted(spans):

@@ -1,4 +1,13 @@
-"""Find the secrets that can be recognised without a name: by their own format, or by the syntax around them."""
+"""Find the secrets that can be recognised without a field name.
+
+There are three independent searches. Each yields spans, which are the (start, end) offsets of the text to mask.
+
+- `find_keys` finds values with a known format: vendors' API keys, Deadletters' own tokens and card numbers.
+- `find_by_syntax` finds values by the text around them, such as the password in a URL or after `mysql -p`.
+- `find_at_cuts` finds the possible remains of a secret next to a truncation marker.
+
+To support another vendor's keys, add a pattern to `_VENDOR_KEYS`. For another syntax, add one to `_SYNTAX_PATTERNS`.
+"""
 
 import re
 from base64 import b64decode
@@ -14,7 +23,8 @@ _ID = "[A-Za-z0-9]"
 _HEX = "[0-9a-f]"
 _URL64 = "[A-Za-z0-9_-]"
 _BASE64 = "[A-Za-z0-9+/=_-]"
-# Many prefixes are also the start of ordinary names, which have neither digits nor capitals.
+# The random part of a key. It must have a digit or a capital, because many vendor prefixes are also the start of
+# ordinary names, which have neither.
 _RANDOM = rf"(?=[a-z_-]{{0,30}}+[A-Z0-9]){_URL64}{{20}}"
 
 # Each pattern matches the start of a key, as its vendor publishes it. The rest of the word is masked with it, so a key
@@ -77,6 +87,8 @@ _VENDOR_KEYS = {
     "PEM private key in Base64": rf"LS0tLS1CRUdJTi(?:BQUklWQVRF|BSU0EgUFJJVkFU|BFQyBQUklWQVRF|BPUEVOU1NIIFBS){_ID}",
     "Private key without armour": r"MII[\w+/]{3}IBA(?:AK[CB]|DANBgkq) | b3BlbnNzaC1rZXktdjE",
 }  # fmt: skip
+# Any vendor's key. The three lines match the start of a word of at least 15 characters, the vendor's pattern, and the
+# rest of the word.
 _VENDOR_KEY = re.compile(
     rf"""
     (?: (?<![A-Za-z0-9]) | (?<=\\[nrt]) ) (?= [A-Za-z0-9] [\w.~+/=:$-]{{14}} )
@@ -85,6 +97,8 @@ _VENDOR_KEY = re.compile(
     """,
     re.VERBOSE | re.ASCII,
 )
+# 16 digits in groups of four, or the 15 digits of American Express, that start with a card network's prefix. The groups
+# may be separated by spaces or hyphens.
 _CARD_NUMBER = re.compile(
     r"""
     (?<![\w.-])
@@ -94,24 +108,32 @@ _CARD_NUMBER = re.compile(
     """,
     re.VERBOSE | re.ASCII,
 )
+# The first eight digits of a card number. This cheap search rules out most texts.
 _CARD_START = re.compile(r"[2-6][0-9]{3}[ -]?[0-9]{4}")
 _MIN_KEY_LENGTH = 15
-_MAX_REMEMBERED_LENGTH = 200
+_MAX_REMEMBERED_LENGTH = 200  # The longest word that `_has_key` caches.
 _LONG_WORD = re.compile(rf"[\w.~+/=:$%-]{{{_MIN_KEY_LENGTH},}}+", re.ASCII)
+# Almost every key has a capital, or 13 lower-case letters and digits in a row. The keys that may have neither contain
+# one of `_KEYS_WITH_SHORT_PARTS`.
 _KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?>[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
 _KEYS_WITH_SHORT_PARTS = ("_live_", "_test_", "xox", "access-", "pat-", "amzn.")
 
 _QUOTED = r"""(?: '(?>[^'\n]|'')*+'? | "[^"\n]*+"? )"""
 _NEXT = r"""(?: [ ]++ | ['"],[ ]?['"] )"""  # Between the arguments of a command, as a string or as a list.
-_ARGUMENT = rf"""(?P<secret> {_QUOTED} | [^\s'"-][^\s'"]*+ )"""
-_SEGMENT = r"[\w@.~%=•-]"
+_ARGUMENT = rf"""(?P<secret> {_QUOTED} | [^\s'"-][^\s'"]*+ )"""  # A command's argument, but not its next option.
+_SEGMENT = r"[\w@.~%=•-]"  # One character of a segment of a URL's path.
 
 
 def _option(command: str, option: str, separator: str = f"{_NEXT}?") -> str:
+    """Build a pattern that captures the value of a command-line option as `secret`, such as "x" in `sshpass -p x`.
+
+    All three arguments are regular expressions. `separator` matches the text between the option and its value.
+    """
     return rf"""\b {command} (?=[\s'"]) [^\n|;]{{0,200}}? (?<=[\s'"]) (?-i: {option} ) {separator} {_ARGUMENT}"""
 
 
-# The group `secret` is masked. A pattern runs only on text that contains its key, in lower case.
+# Maps a trigger to a pattern, whose group `secret` is masked. A trigger is a lower-case substring. To save time, the
+# pattern runs only on text that contains its trigger.
 _SYNTAX_PATTERNS = {
     # Private keys
     "private key": r"-{4,5}[ ]?BEGIN [ A-Z0-9]{0,40} PRIVATE[ ]KEY (?:[ ]BLOCK)? [ ]?-{4,5} (?P<secret> (?s:.*?) )"
@@ -126,14 +148,15 @@ _SYNTAX_PATTERNS = {
                         [\w./+=$,:-]{20,}+ )""",
     "django-insecure-": r"""django-insecure- (?P<secret> [^\s'"]++ )""",
     "sha}": r"\{S?SHA\} (?P<secret> [\w+/=]{20,}+ )",
-    # Credentials in URLs and connection strings
+    # Credentials in URLs and connection strings. First, the password or token before the "@" of a URL.
     "://": r"""
         :// (?: [^\s:/\[]{0,200}+ : (?= [^\s/]{0,2000}@ | [^\s/…]{1,2000}+ \n?… | (?!\d{1,5}\W*+\Z) [^\s/]++ \Z )
               | (?= [^\s:/@]{20,}+ @ | [^\s:/@.…]++ \n?… ) )        # A token in the place of the user
         (?P<secret> [^\s/"]+ (?=@) | [^\s/]+ (?=@) | [^\s/…]++ )    # It may have been truncated before it was stored.
     """,
+    # The same, where the password contains a slash or the slashes are escaped
     "@": r"""(?: :// | :\\/\\/ ) [\w.%-]{0,100}+ : (?! \d{1,5}\b ) (?P<secret> [^\s@'"]{1,200}+ ) @ \w""",
-    "@tcp(": r"""(?<![\w.-]) [\w.-]++ : (?P<secret> \S{1,200}? ) @tcp\(""",
+    "@tcp(": r"""(?<![\w.-]) [\w.-]++ : (?P<secret> \S{1,200}? ) @tcp\(""",  # Go's MySQL driver
     "jdbc:oracle": r"jdbc:oracle:\w++:\w++/ (?P<secret> [^\s@]{1,200}+ ) @",
     ":5432:": r"^ [\w.*-]++ :5432: [\w*-]++ : [\w*-]++ : (?P<secret> \S++ )",  # .pgpass
     # Tokens in the paths of URLs
@@ -149,6 +172,7 @@ _SYNTAX_PATTERNS = {
     "hc-ping.com/": rf"hc-ping\.com/ (?P<secret> {_SEGMENT}++ )",
     "infura.io": rf"infura\.io/v3/ (?P<secret> {_SEGMENT}++ )",
     "alchemy.com": rf"alchemy\.com/v2/ (?P<secret> {_SEGMENT}++ )",
+    # One-time links, such as /password-reset/<token>
     **{
         word: rf"/ [a-z_-]{{0,10}}? {word} [a-z_-]{{0,10}}+ / (?:[\w-]{{1,12}}/)?"
               rf"(?=[a-z_-]*+\d) (?P<secret> {_SEGMENT}{{20,}}+ )"
@@ -182,17 +206,24 @@ _SYNTAX = {
     trigger: re.compile(pattern, re.IGNORECASE | re.VERBOSE | re.MULTILINE)
     for trigger, pattern in _SYNTAX_PATTERNS.items()
 }
+# Every password hash contains this marker when it is in lower case. The trigger "$" alone would run the hash pattern
+# too often, because most Java stack traces contain it.
 _HASH_MARKER = re.compile(r"\$(?:[1-7y]|apr1|argon2|scrypt|pbkdf2|[phs]\$|(?<=[\d:]\$)|(?<=scrypt\$))")
-"""Is in every password hash, in lower case. A dollar sign alone is also in most of Java's stack traces."""
+# "Bearer <token>". The group `prose` matches if a lower-case word follows, as in "Bearer tokens are required".
 _BEARER = re.compile(
     r"\b(?P<scheme>bearer)(?:\s++|\+)(?![a-z_]++=[^=\s])(?P<secret>[\w.~+/=|:•-]{6,}+)(?P<prose> [a-z])?", re.IGNORECASE
 )
+# "Basic <credentials>", where the credentials are in Base64.
 _BASIC = re.compile(r"\bbasic\s++•*+(?P<secret>[A-Za-z0-9+/]{6,}+)=*+", re.IGNORECASE)
 
-_CUT = re.compile(r"\n?… \(truncated, [\d,]++ characters\)(?P<middle> …\n)?")  # See `deadletters.common.text`.
+# A cut is the place where `deadletters.common.text` has truncated a text and left a marker, such as "… (truncated,
+# 1,234 characters)". The group `middle` matches if the middle was removed, so that more text follows.
+_CUT = re.compile(r"\n?… \(truncated, [\d,]++ characters\)(?P<middle> …\n)?")
 _MAX_CUT_WORD = 100
-_LAST_WORD = re.compile(r"[^\s•]++(?> \d{4,6}\b)*+")  # Matches reversed text. A card number has several groups.
-# Up to the next line that starts a frame or an exception, but no more than the length of a private key.
+# The word before a cut, or several groups of digits of a card number. Matches reversed text.
+_LAST_WORD = re.compile(r"[^\s•]++(?> \d{4,6}\b)*+")
+# The text after a cut, up to the next line that starts a stack frame or an exception. The limit of 4,000 characters is
+# enough for a private key.
 _AFTER_CUT = re.compile(
     r"""
     (?! • )
@@ -205,9 +236,11 @@ _AFTER_CUT = re.compile(
 
 
 def find_at_cuts(text: str) -> Iterator[Span]:
-    """Yield the offsets of what could be part of a secret where a text was truncated before it was stored.
+    """Yield the offsets of possible parts of secrets next to the truncation markers in a text.
 
-    The name or the prefix by which the secret would be recognised may be in the part that was dropped.
+    If a text was truncated before it was stored, the other rules may not recognise the remains of a secret. So the word
+    before a marker is masked if it has a digit. If the middle of the text was removed, the text after the marker is
+    masked too, because a secret's name or prefix may have been in the removed part.
     """
     if "… (truncated" not in text:
         return
@@ -223,16 +256,21 @@ def find_at_cuts(text: str) -> Iterator[Span]:
 
 
 def count_triggers(lowercase: str) -> dict[str, int]:
-    """Count, by trigger, the places at which `find_by_syntax` has more to do than in prose."""
+    """Return how often each trigger occurs in a lower-case text, leaving out those that do not occur.
+
+    A trigger is a key of `_SYNTAX_PATTERNS`, such as "://". Its pattern only needs to run if the text contains it.
+    """
     return {trigger: count for trigger in _SYNTAX if (count := lowercase.count(trigger))}
 
 
 def find_keys(text: str) -> Iterator[Span]:
-    """Yield the offsets of vendors' keys, our own tokens and card numbers."""
+    """Yield the offsets of vendors' API keys, Deadletters' own tokens and payment card numbers."""
     if len(text) < _MIN_KEY_LENGTH:
         return
     for word in _LONG_WORD.finditer(text):
         start, end = word.span()
+        # The cached check sees only the word. Skip it for very long words, and after a backslash, where the first
+        # letter may belong to an escape such as \n.
         if end - start > _MAX_REMEMBERED_LENGTH or text[start - 1 : start] == "\\" or _has_key(word[0]):
             yield from (match.span() for match in _find_vendor_keys(text, start, end))
     if "dlr_" in text or "dls_" in text:
@@ -249,7 +287,7 @@ def find_keys(text: str) -> Iterator[Span]:
 
 
 def _find_vendor_keys(text: str, start: int, end: int) -> Iterable[re.Match[str]]:
-    """Return the keys in one word of a text. They depend on the text before it only if that ends with a backslash."""
+    """Return the matches of vendors' API keys in the word `text[start:end]`."""
     word = text[start:end]
     # Trying every vendor is slow, so paths, names and UUIDs are ruled out first.
     may_have_key = _KEY_PART.match(word) or any(part in word for part in _KEYS_WITH_SHORT_PARTS)
@@ -262,7 +300,13 @@ def _has_key(word: str) -> bool:
 
 
 def find_by_syntax(text: str, lowercase: str, triggers: Iterable[str]) -> Iterator[Span]:
-    """Yield the offsets of secrets in armour, URLs, SQL, commands and HTTP authorization. See `count_triggers`."""
+    """Yield the offsets of secrets that are recognised by their context, such as a URL, SQL or a command line.
+
+    Args:
+        text: The text to search.
+        lowercase: The same text in lower case.
+        triggers: The keys of `_SYNTAX_PATTERNS` that occur in the text, as returned by `count_triggers`.
+    """
     for trigger in triggers:
         if trigger != "$" or _HASH_MARKER.search(lowercase):
             matches = _SYNTAX[trigger].finditer(text)
@@ -274,6 +318,7 @@ def find_by_syntax(text: str, lowercase: str, triggers: Iterable[str]) -> Iterat
 
 
 def _find_bearer_tokens(text: str) -> Iterator[Span]:
+    """Yield the offsets of the token after each "Bearer", except in prose such as "Bearer tokens are required"."""
     for match in _BEARER.finditer(text):
         word = match["secret"].rstrip(".:")
         is_prose = match["prose"] or match["scheme"].islower() or is_known_word(word)
@@ -285,6 +330,7 @@ def _find_basic_credentials(text: str) -> Iterator[Span]:
     """Yield the offsets of each word after "Basic" that is `user:password` in Base64."""
     for match in _BASIC.finditer(text):
         encoded = match["secret"][:400]
+        # Decode only whole groups of four characters, so that no padding is needed.
         decoded = b64decode(encoded[: len(encoded) // 4 * 4]).decode(errors="replace")
         if ":" in decoded and decoded.isprintable() and "\ufffd" not in decoded[:-1]:
             yield match.start("secret"), match.end()

@@ -1,4 +1,17 @@
-"""Find the values that follow a secret name in free text, such as `password=x` or `{"name": "token", "value": "x"}`."""
+"""Find the values that follow a secret name in free text, such as `password=x` or `"token": "x"`.
+
+The difficulty is to leave error messages and source code readable: "invalid token: expired" and `token=get_token(user)`
+contain no secret. Start at `find_by_name`, which works in three steps:
+
+1. It finds each name that might be secret, and determines its `Kind`, such as a password or a token.
+2. `_find_value` uses the separator after the name to choose a syntax: a label (`name: x`), an assignment (`name=x`), an
+   XML element, a command-line option, a pair, or prose ("the name is x"). Each syntax has its own function.
+3. `_find_in_objects` and `_find_in_columns` handle names that are further from their values, as in `{"name": "token",
+   "value": "x"}` or an SQL INSERT.
+
+The `_find` functions return or yield spans, which are the (start, end) offsets of a secret. None means that there is no
+secret. Their `start` argument is the offset at which the value is expected.
+"""
 
 import re
 from collections.abc import Iterator
@@ -28,17 +41,21 @@ _CONTEXT = 100
 _FLAGS = re.IGNORECASE | re.VERBOSE
 
 _QUOTE = r"""\\{0,8}["'`]"""  # Backslashes precede the quotes of JSON that is nested in a JSON string.
+# A string in single, double or escaped quotes. The closing quote may be missing.
 _STRING = r"""(?: "(?>[^"\\\n]++|\\.)*+"? | '(?>[^'\\\n]++|\\.|'')*+'? | \\{1,8}"[^"\n]*+"? | \\{1,8}'[^'\n]*+'? )"""
 _DELIMITER = r"""[,;&"'<>{}\])]"""
-# A delimiter belongs to an unquoted value if more of the value follows it, rather than the next name or a tag.
+# One character, or a few brackets, of an unquoted value. A delimiter belongs to the value if more of the value follows
+# it, rather than the next name or a tag.
 _UNQUOTED = rf"""
     (?> [^\s,;&"'<>{{}}\])]
       | (?: [,;&] | ["'] (?!{_DELIMITER}) ) (?! [\s"'<] | \Z | [A-Za-z_][\w.%\[\]-]{{0,40}}+ (?:=|:\s) )
       | (?!</) [<>{{}}\])]{{1,4}}+ (?! [\s"',;&<>{{}}\])] | \Z )
     )
 """
+# The authentication scheme before a token, such as "Bearer ".
 _SCHEME = r"(?> (?:basic|bearer|digest|token|apikey|api-key|bot|jwt|key|oauth|splunk|ssws) [ ]++ )"
 _SCHEME_WORD = re.compile(_SCHEME, _FLAGS)
+# A value in any notation. The group `string` matches a quoted value, and `word` an unquoted value.
 _VALUE = re.compile(
     rf"""
       [|>][-+]? (?> \r?\n [ ]++ [^\n]*+ )++                                         # a YAML block
@@ -54,11 +71,15 @@ _VALUE = re.compile(
     """,
     _FLAGS,
 )
+# The operator after a name, such as `=`, `:`, `=>` or `: str = `. The group `closing` is the name's closing quote or
+# bracket. The value may start on the next line.
 _ASSIGN = rf"""
     (?P<closing> {_QUOTE} | \] ){{0,2}}
     (?P<operator> :[ ](?:str|string|bytes)[ ]=[ ] | [ \t]*+ (?: ===?[ ] | =>? | :(?!:)=? ) [ \t]*+ )
     (?: \s++ (?= ["'\[{{] | (?<=[ \t]) [^\s:]++ \s*+ \Z | (?<=[ \t]) [^\s:]++ \r?\n ) )?
 """
+# The separator between a name and its value: an operator, the comma in `"name", "x"`, the end of the tag `<name>`, or
+# spaces.
 _AFTER_NAME = re.compile(
     rf"""
       {_ASSIGN}
@@ -68,21 +89,30 @@ _AFTER_NAME = re.compile(
     """,
     _FLAGS,
 )
-# Matches the text before a fragment, reversed: the start of the name, and then the word before it.
+# Matches the reversed text before a match of `Names.fragment`: the start of the name, and then the previous word.
 _BEFORE_FRAGMENT = re.compile(r"(?P<name>[\w.-]*+)(?:[ ](?P<word>[A-Za-z2]++))?")
+# After these, the plain names "key" and "code" may be secret, as in "?key=x" or "invalid code: x".
 _BEFORE_SECRET_KEY = ("?", "&", "invalid ", "incorrect ", "wrong ")
+# After these words, a token is not secret, as in "page token: x".
 _BEFORE_PUBLIC_TOKEN = ("page", "continuation", "pagination", "idempotency", "unexpected")
+# The text before the name, and the value, in `("name", "x")`. No further string may follow the value.
 _PAIR_START = re.compile(rf"[\[(]\s*+b?{_QUOTE}\Z")
 _PAIR_END = re.compile(rf"b?(?P<value>{_STRING}|\d++)(?!,[ ]?['\"])", _FLAGS)
+# The text before the name in `<name>` or `<prefix:name>`, and the content of that element.
 _TAG_START = re.compile(r"<(?:[\w.-]++:)?\Z")
 _ELEMENT_TEXT = re.compile(r"<!\[CDATA\[(?>[^\]]|\](?!\]>))*+(?:\]\]>)?|[^<…]++(?=</|…|\Z)")
+# The rest of an HTTP header, such as `a=1; b="2"`.
 _HEADER_VALUE = re.compile(r"""(?> = (?: "[^"\r\n]*+"? | '[^'\r\n]*+'? ) | [^\r\n"'] )++""", _FLAGS)
+# The further words of a passphrase, up to a semicolon or the end of the line.
 _MORE_WORDS = re.compile(r"(?>[ ][^\s=:;,'\"]{1,30}+){1,30}+(?=[;\r\n]|\Z)")
+# The next word of a sentence, such as " required".
 _PROSE = re.compile(r"[.,:;]?[ ][A-Za-z][a-z']*+(?![\w=+/-])")
-_NEXT_ASSIGNMENT = re.compile(r"[A-Za-z_]++=[^=\s]")
+_NEXT_ASSIGNMENT = re.compile(r"[A-Za-z_]++=[^=\s]")  # user=ann
+# The first string in a list of errors: `["x"`, `[ErrorDetail(string="x"` or `[{"message": "x"`.
 _FIRST_MESSAGE = re.compile(
     rf"""\[ \s*+ (?: \w{{1,30}} \( (?:string=|\[)? | \{{ ['"]message['"]:[ ]? )? (?P<message> {_STRING} )""", _FLAGS
 )
+# The words between a name and its value in prose, such as "for user ann is " or "was set to ".
 _WORDS_BEFORE_VALUE = re.compile(
     r"""
     (?: for [ ] (?:user[ ])? \S{1,60} (?: : | [ ]is ) [ ] )?
@@ -92,13 +122,18 @@ _WORDS_BEFORE_VALUE = re.compile(
     """,
     _FLAGS,
 )
+# Four or more characters with a digit or symbol, but not a date, version, quantity, assignment or e-mail address.
 _LIKE_PASSWORD = re.compile(r"(?!\d{4}-\d\d|v?\d+\.\d|\d+[a-z]{1,4}\Z|\w+=|[^@\n]*+@.*\.)(?=.*(?:\d|[!#$@]))\S{4}")
+# A quoted value, as in SQL's `PASSWORD 'x'`.
 _QUOTED_PASSWORD = re.compile(r"""[A-Za-z]?\\*+['"][^\s,:)].*['"]""")
-_USER_AND_PASSWORD = re.compile(r"[\w.@-]++:(?!//)\S{4,}+")
+_USER_AND_PASSWORD = re.compile(r"[\w.@-]++:(?!//)\S{4,}+")  # user:password
+# The start of a sentence or an HTTP status, such as "Connection refused" or "401 Unauthorized".
 _SENTENCE = re.compile(r"""[A-Za-z][a-z/'-]{0,14}+[.:]? [A-Za-z"/][a-z']*+(?![\w=+-])|[45]\d\d [A-Z]""")
+# The words before the name in an error message, such as "failed to refresh " or "cannot read the ".
 _FAILED_ACTION = re.compile(
     r"(?:failed to|unable to|cannot|can't|could not|couldn't|error) \w++ (?:(?!with|using)\w++ ){0,2}\Z", re.IGNORECASE
 )
+# A possible error code, as in `invalid_grant`, `error=access_denied` or `ClientError(`.
 _ERROR_CODE = re.compile(
     r"""
     (?: error= | ['"(\[] | \(['"] (?= \w++:[ ] ) )?
@@ -119,9 +154,11 @@ _ERROR_START = re.compile(
 )
 _NOT_A_TOKEN = re.compile(r"""['"]?[^\w\s\[{(|>'"]{0,3}|[45]\d\d""")  # Punctuation, or an HTTP status
 
-# Source code in a traceback
+# The following patterns recognise source code in a traceback.
+# The text from the `", line 12` of a Python frame to an offset in its source code that is outside any string.
 _SOURCE_LINE = re.compile(r"""", line \d++[^\n]*+(?:\n {4}[^\n]*+)*?\n {4}(?>[^"'\n]|"[^"\n]*+"|'[^'\n]*+')*+\Z""")
-_VARIABLE = re.compile(r"[A-Za-z_]++(?>\.[A-Za-z_]\w*+)*+(?![^\s,:)}])")
+_VARIABLE = re.compile(r"[A-Za-z_]++(?>\.[A-Za-z_]\w*+)*+(?![^\s,:)}])")  # token, or user.token
+# An expression, such as `await fetch`, `settings.API_KEY`, `get_token(user)` or `config["token"]`.
 _EXPRESSION = re.compile(
     r"""
       (?: await | new ) [ ] \w
@@ -131,8 +168,9 @@ _EXPRESSION = re.compile(
     """,
     re.VERBOSE | re.MULTILINE,
 )
-_NEXT_KEYWORD_ARGUMENT = re.compile(r"(?<=[\w)\]]), \w++=")
-_LITERAL = re.compile(r"""['"]|\d{4}""")
+_NEXT_KEYWORD_ARGUMENT = re.compile(r"(?<=[\w)\]]), \w++=")  # The ", user=" in `f(token=get(), user=name)`
+_LITERAL = re.compile(r"""['"]|\d{4}""")  # A string or long number in source code, which could be a secret
+# String literals that are not secrets: a name, as in `env("API_KEY")`, punctuation, "HS256" or "Bearer ".
 _LITERAL_NAME = re.compile(
     r"""
     (?: \[ | \w= | (?:get\w{0,60}+|pop|env|fetch|config|header|code)\( (?:\w++,[ ])? ) (['"]) [\w ./:-]*+ \1  # a name
@@ -140,8 +178,11 @@ _LITERAL_NAME = re.compile(
     """,
     _FLAGS,
 )
+# A placeholder for a value, such as `f"Bearer {token}"`, `$TOKEN` or `%s`.
 _TEMPLATE = re.compile(r"""f?["']?(?:(?:Bearer|Basic|Token) )?(?:\$?\{[A-Za-z_.]++\}|\$[A-Z_]++|%s)?["']?""")
 
+# One of three things: a name field with its content (`"name": "token"`), the start of a value field (`"value": `), or a
+# bracket or YAML dash that separates two objects.
 _NAME_OR_VALUE_FIELD = re.compile(
     rf"""
     \b (?: (?: {"|".join(NAME_FIELDS)} ) {_QUOTE}? \s*+ [=:]>? \s*+ (?: b?{_QUOTE} )? (?P<name> [\w.-]++ )
@@ -150,7 +191,8 @@ _NAME_OR_VALUE_FIELD = re.compile(
     """,
     _FLAGS | re.MULTILINE,
 )
-# Errors and statements that name their columns apart from the values. The key is a text that each match contains.
+# Errors and statements that list column names apart from the values, such as PostgreSQL's `Key (token)=(x)` or `INSERT
+# INTO t (token) VALUES ('x')`. To save time, a pattern runs only on text that contains its dictionary key.
 _COLUMN_PATTERNS = {
     ")=(": r"\bkey \((?P<names>[^\n=]{1,300})\)=\((?P<values>.*?)"
            r"(?=\) (?:already exists|is not|is still|conflicts)|\)?\.?$)",
@@ -165,11 +207,12 @@ _COLUMNS = [(trigger, re.compile(pattern, re.I | re.MULTILINE)) for trigger, pat
 
 @dataclass(slots=True)
 class _Field:
-    """A name that might be secret, at one place in a text.
+    """One occurrence of a possibly secret name in a text, with the text that precedes it.
 
     Attributes:
+        name: The whole name, such as "api_key".
         before: The text before the name, up to `_CONTEXT` characters.
-        previous_word: The word that one space separates from the name, or "".
+        previous_word: The word before the name if a single space separates the two, and otherwise "".
     """
 
     name: str
@@ -178,7 +221,13 @@ class _Field:
 
 
 def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
-    """Yield the offsets of the values that have a secret name."""
+    """Yield the (start, end) offsets of the values in `text` that belong to a secret name, as in `password=x`.
+
+    Args:
+        text: The text to search.
+        lowercase: The same text in lower case, from `fold_case`.
+        names: Decides which names are secret.
+    """
     position = 0
     has_secret_name = False
     for fragment in names.fragment.finditer(lowercase):
@@ -201,21 +250,28 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
 
 
 def _read_field(text: str, fragment: re.Match[str]) -> _Field:
-    """Extend a fragment to the left, to get the whole name and the text before it."""
+    """Return the whole name that contains `fragment`, with the text before that name.
+
+    `fragment` is a match of `Names.fragment`, which can start in the middle of a name, such as "key" in "api_key".
+    """
     start, end = fragment.span()
     left = text[max(start - _CONTEXT, 0) : start]
     reverse = next(_BEFORE_FRAGMENT.finditer(left[::-1]))
     prefix_length = len(reverse["name"])
     name = text[start - prefix_length : end]
     before = left[: len(left) - prefix_length]
-    if before.endswith("\\") and name[0] in "nrt":  # An escaped line break
+    if before.endswith("\\") and name[0] in "nrt":  # The first letter belongs to an escape such as \n.
         name, before = name[1:], "\n"
     previous_word = (reverse["word"] or "")[::-1]
     return _Field(name, before, previous_word)
 
 
 def _get_kind_in_context(field: _Field, kind: Kind | None, separator: re.Match[str], names: Names) -> Kind | None:
-    """Correct the kind of a name by the text before it, as in "API key: x", "page token: x" or "?key=x"."""
+    """Return the kind of secret that a name indicates, taking the text before the name into account.
+
+    `kind` is the result for the name alone. For example, "key" alone is not secret, but it is in "API key: x" and may
+    be in "?key=x". Conversely, "token" is secret, but not in "page token: x".
+    """
     if word := field.previous_word:
         phrase = f"{word}_{field.name}"
         if kind in (None, Kind.POSSIBLE) and not names.is_secret(word) and names.is_secret(phrase):
@@ -239,7 +295,7 @@ def _find_value(text: str, field: _Field, kind: Kind, separator: re.Match[str]) 
     if separator["tag"]:
         if _TAG_START.search(field.before):
             return _find_in_element(text, field.name, kind, start)
-        start = separator.start() + 1  # The ">" was a later, unrelated one.
+        start = separator.start() + 1  # The name is not in a tag, so ignore the ">".
     is_option = field.name.startswith("-") and not field.name.startswith("--no-")
     if not is_option and not separator["comma"]:
         return _find_in_prose(text, field.name, kind, start)
@@ -249,7 +305,10 @@ def _find_value(text: str, field: _Field, kind: Kind, separator: re.Match[str]) 
 
 
 def _find_after_label(text: str, field: _Field, kind: Kind, separator: re.Match[str]) -> Span | None:
-    """Find the secret in `name: x`. Headers and YAML have that form, but so do error messages and URLs."""
+    """Return the offsets of the secret in `name: x`, or None.
+
+    Headers and YAML have that form, but so do URLs and error messages such as "invalid token: expired".
+    """
     start = separator.end()
     has_space = separator["operator"] != ":"
     if field.before.endswith("//"):
@@ -286,7 +345,10 @@ def _find_in_assignment(text: str, field: _Field, kind: Kind, separator: re.Matc
 
 
 def _find_generated(text: str, name: str, start: int) -> Span | None:
-    """Return the offsets of the value at `start` if it looks generated. Any other value is read only in part."""
+    """Return the offsets of the value at `start` if it looks randomly generated, and otherwise None.
+
+    Only the beginning of the value is tested, so that a long value that is not secret is never read in full.
+    """
     value = _VALUE.match(text, start, start + 2 * _CONTEXT)
     if value and _is_scalar(value) and is_secret_string(name, Kind.POSSIBLE, _unquote(value)):
         whole_value = _VALUE.match(text, start) or value
@@ -300,7 +362,10 @@ def _read_line(text: str, start: int) -> str:
 
 
 def _is_source_code(text: str, field: _Field, separator: re.Match[str], line: str) -> bool:
-    """Return True if the value is an expression, such as `get_token(user)`, that contains no literal secret."""
+    """Return True if the text after a secret name is source code, such as `get_token(user)`, rather than a secret.
+
+    An expression with a literal that could be a secret returns False. `line` is the rest of the line after `separator`.
+    """
     start = separator.end()
     if _EXPRESSION.match(text[start - 1 : start + _CONTEXT], 1):
         is_statement = separator["operator"].startswith(" ")
@@ -315,6 +380,7 @@ def _is_source_code(text: str, field: _Field, separator: re.Match[str], line: st
     is_indented = field.before.rpartition("\n")[2].startswith("  ")
     if is_indented and line.startswith((f"{field.name})", f"{field.name}, ")):  # connect(token=token)
         return True
+    # Any other bare word is a variable only if it is in the source lines of a traceback.
     frame_start = text.rfind('", line ', max(start - 5 * _CONTEXT, 0), start)
     return frame_start >= 0 and bool(_SOURCE_LINE.match(text[frame_start:start]))
 
@@ -328,7 +394,7 @@ def _is_message(field: _Field, kind: Kind, line: str) -> bool:
     if is_diagnosis(line) or first_word in ("YES", "NO", "str", "string", "bytes"):
         return True
 
-    if kind is Kind.PASSWORD:  # It can consist of ordinary words, so these alone do not make a message.
+    if kind is Kind.PASSWORD:  # A password can consist of ordinary words, so more evidence is needed.
         if _SENTENCE.match(line) and _FAILED_ACTION.search(field.before):
             return True
         return field.name.lower() == "secret" and rest.startswith(("not found", "does not exist"))
@@ -341,7 +407,11 @@ def _is_message(field: _Field, kind: Kind, line: str) -> bool:
 
 
 def _match_error(field: _Field, kind: Kind, line: str) -> re.Match[str] | None:
-    """Match the start of another program's error after "name: ", as in "cannot refresh token: invalid_grant"."""
+    """Return a match if `line` starts with an error code or another program's error message, and otherwise None.
+
+    `line` is the text after a secret name and a colon, such as "invalid_grant" in "cannot refresh token:
+    invalid_grant".
+    """
     name = field.name.lower()
     if name.endswith("cookie"):
         return None
@@ -361,7 +431,7 @@ def _is_in_sentence(field: _Field) -> bool:
 
 
 def _is_list_of_errors(line: str) -> bool:
-    """Return True for a field's validation errors, such as `["This field is required."]`."""
+    """Return True if `line` starts with a list of validation errors, such as `["This field is required."]`."""
     first = _FIRST_MESSAGE.match(line)
     if not first:
         return False
@@ -370,14 +440,18 @@ def _is_list_of_errors(line: str) -> bool:
 
 
 def _find_whole_value(text: str, field: _Field, kind: Kind, start: int, *, is_label: bool) -> Span | None:
-    """Return the offsets of the value at `start`, which may have several words, or None if it is not a secret."""
+    """Return the offsets of the value at `start`, or None if it is not a secret.
+
+    An unquoted value can have several words if it is a passphrase or a header such as Cookie. `is_label` is True for
+    the syntax `name: x`, and False for `name=x` and `"name": x`.
+    """
     value = _VALUE.match(text, start)
     if not value or not is_secret_string(field.name, kind, _unquote(value)):
         return None
     is_odbc_password = kind is Kind.PASSWORD and "{" in value[0]  # ODBC quotes with braces.
     if _TEMPLATE.fullmatch(value[0]) and not is_odbc_password:
         return None
-    if not value["word"]:  # Its quotes, brackets or indentation show where it ends.
+    if not value["word"]:  # Quotes, brackets or indentation show where the value ends.
         return value.span()
     if is_label and field.name.lower().endswith(("cookie", "authorization", "-signature")):
         header = _HEADER_VALUE.match(text, start)
@@ -411,7 +485,10 @@ def _find_in_element(text: str, name: str, kind: Kind, start: int) -> Span | Non
 
 
 def _is_pair(text: str, field: _Field, start: int) -> bool:
-    """Return True for a name and its value, as in `("password", "x")`, rather than a list of names."""
+    """Return True if the name and the item at `start` form a (name, value) pair, as in `("password", "x")`.
+
+    A list of field names, such as `("password", "email")`, is not a pair.
+    """
     if not _PAIR_START.search(field.before):
         return False
     pair = _PAIR_END.match(text, start)
@@ -431,7 +508,7 @@ def _find_in_next_item(text: str, name: str, kind: Kind, start: int) -> Span | N
 
 
 def _find_in_prose(text: str, name: str, kind: Kind, start: int) -> Span | None:
-    """Find a secret that only spaces and a few words separate from its name, as in "the API key x is invalid"."""
+    """Return the offsets of a secret that follows its name in a sentence, as in "the API key is x", or None."""
     if kind is Kind.POSSIBLE:
         return None
     if words := _WORDS_BEFORE_VALUE.match(text, start):
@@ -444,7 +521,7 @@ def _find_in_prose(text: str, name: str, kind: Kind, start: int) -> Span | None:
 
 
 def _is_secret_in_prose(name: str, kind: Kind, value: re.Match[str]) -> bool:
-    """Return True if a match of `_VALUE` looks like a secret, rather than the next word of the sentence."""
+    """Return True if `value`, which follows a secret name in a sentence, looks like a secret and not like prose."""
     content = _unquote(value).rstrip(".:")
     if is_empty(content):
         return False
@@ -452,7 +529,7 @@ def _is_secret_in_prose(name: str, kind: Kind, value: re.Match[str]) -> bool:
         return True
     # `secret "x"` usually names a stored secret, whereas `PASSWORD 'x'` is the password.
     is_password = kind is Kind.PASSWORD and name.lower() not in ("secret", "secrets", "pass")
-    if is_password and (_QUOTED_PASSWORD.match(value[0]) or name in ("requirepass", "masterauth")):
+    if is_password and (_QUOTED_PASSWORD.match(value[0]) or name in ("requirepass", "masterauth")):  # Redis
         return True
     if (is_password or name == "AUTH") and _LIKE_PASSWORD.match(content):
         return True
@@ -462,7 +539,10 @@ def _is_secret_in_prose(name: str, kind: Kind, value: re.Match[str]) -> bool:
 
 
 def _find_in_objects(text: str, names: Names) -> Iterator[Span]:
-    """Find the value in objects such as `{"name": "password", "value": "x"}` written as JSON, YAML, XML or repr()."""
+    """Yield the offsets of secrets that are named by another field, as in `{"name": "password", "value": "x"}`.
+
+    The object may be written as JSON, YAML, XML or a Python `repr()`.
+    """
     position = 0
     for offset in _find_value_fields(text, names):
         if offset >= position and (value := _VALUE.match(text, offset)):
@@ -472,7 +552,7 @@ def _find_in_objects(text: str, names: Names) -> Iterator[Span]:
 
 
 def _find_value_fields(text: str, names: Names) -> Iterator[int]:
-    """Yield the offset at which each value starts, in the objects whose name field has a secret name."""
+    """Yield the offset of the value in each object such as `{"name": "password", "value": "x"}` in a text."""
     offsets: list[int] = []  # The values seen in the current object; its name may come after them.
     has_secret_name = False
     for match in _NAME_OR_VALUE_FIELD.finditer(text):
@@ -488,7 +568,10 @@ def _find_value_fields(text: str, names: Names) -> Iterator[int]:
 
 
 def _find_in_columns(text: str, lowercase: str, names: Names) -> Iterator[Span]:
-    """Yield the offsets of each list of values whose list of columns has a secret name."""
+    """Yield the offsets of the values in SQL statements and errors that name a secret column.
+
+    In `Key (user, token)=(ann, x)`, for example, the span covers all the values: "ann, x".
+    """
     for trigger, pattern in _COLUMNS:
         if trigger not in lowercase:
             continue
@@ -498,12 +581,12 @@ def _find_in_columns(text: str, lowercase: str, names: Names) -> Iterator[Span]:
 
 
 def _is_scalar(value: re.Match[str]) -> bool:
-    """Return True if a match of `_VALUE` is a string or a word. No other form has a named group."""
-    return value.lastgroup is not None
+    """Return True if a match of the `_VALUE` pattern is a quoted string or a single word, and not a collection."""
+    return value.lastgroup is not None  # Only those two forms have a named group.
 
 
 def _unquote(value: re.Match[str]) -> str:
-    """Return a match of `_VALUE` without its quotes, if it is nothing but a string."""
+    """Return the content of the quoted string that ends a match of `_VALUE`, or else the whole match."""
     string = value["string"]
     if not string or not value[0].endswith(string):
         return value[0]

@@ -1,4 +1,8 @@
-"""Tell whether the value under a secret name is the secret, or only says something about it."""
+"""Decide whether the value of a field with a secret name must be masked.
+
+Such a field does not always hold the secret. In `{"token": "expired"}` or `{"password": ["This field is required."]}`,
+the value explains the failure, and an operator needs to see it. Start at `is_secret_value`.
+"""
 
 import re
 from collections.abc import Mapping
@@ -22,15 +26,17 @@ _OPENERS = to_set("""
     please request required scheme signature string that the this token tokens type user validation value verification
     was were will your
 """)
-# An error code has a word that says what went wrong. Its other words are often `_CODE_WORDS`.
+# An error code, such as `invalid_grant`, has at least one of the `_PROBLEMS`. Its other words are often `_CODE_WORDS`.
 _PROBLEMS = (_DIAGNOSES - {"ok", "valid"}) | to_set("blocked declined down enforced exception limited pending reused")
 _CODE_WORDS = _PROBLEMS | _OPENERS | to_set("""
     account allowed api audience authed client code common consent decryption exist found grant id interaction internal
     issuer limit login many match quota rate refresh requests resource scope secret server service session slow such
     temporarily valid
 """)  # fmt: skip
+# The names of authentication schemes, as in {"auth": "basic"}.
 _SCHEMES = frozenset({"anonymous", "apikey", "basic", "bearer", "digest", "jwt", "oauth", "oauth2", "sso"})
 
+# An empty string, a null, a boolean, or a placeholder such as `***`, `[redacted]`, `%s` or `${NAME}`.
 _EMPTY = re.compile(
     r"""
     | null | nil | none | undefined | true | false | \[\] | \{\} | \(\) | \*++ | \? | %s | \$\d | \.\.\. | …
@@ -40,13 +46,18 @@ _EMPTY = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
+# A word of prose, such as "expired", "Token" or "API", or a number of up to three digits.
 _PLAIN_WORD = re.compile(r"[A-Za-z][a-z']{0,14}|[A-Z]{1,15}|\d{1,3}")
+# The name of an exception class, such as `botocore.exceptions.NoCredentialsError`.
 _ERROR_CLASS = re.compile(r"(?>[a-z_\d]++\.)*+(?!\w*\d{4})[A-Z][A-Za-z\d]{2,60}(?<!And)(?:Error|Exception)")
+# A name and a value that count tokens, as in {"max_tokens": "4,096"} or {"tokens": "100/min"}.
 _COUNT_NAME = re.compile(r"tokens\W*+\Z", re.IGNORECASE)
 _COUNT = re.compile(r"\d[\d,.]{0,11}(?:/\w{1,9})?")
+# A change between a letter and a digit, or from lower to upper case other than at a camel-case word.
 _CHANGE_OF_CLASS = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
+# Signs of an ordinary value: white space, a URL, `name=value`, a date, an AWS ARN or a file extension.
 _NOT_GENERATED = re.compile(r"\s|://|\A[a-z_]++=[^=]|\A\d{4}-?\d\d-?\d\d(?:T|\Z)|\Aarn:|\.[a-z]{2,4}\Z")
-_GROUPS = re.compile(r"(?=.*\d)(?=.*[A-Z])(?:[A-Z0-9]{4,6}-){3,}[A-Z0-9]{4,6}")  # As in a licence key
+_GROUPS = re.compile(r"(?=.*\d)(?=.*[A-Z])(?:[A-Z0-9]{4,6}-){3,}[A-Z0-9]{4,6}")  # XXXX-0000-XXXX-0000, a licence key
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 
@@ -56,16 +67,17 @@ def is_empty(text: str) -> bool:
 
 
 def is_plain_word(text: str) -> bool:
+    """Return True if the text has the form of one ordinary word, or is a number of up to three digits."""
     return bool(_PLAIN_WORD.fullmatch(text))
 
 
 def is_known_word(word: str) -> bool:
-    """Return True for a word that error messages about secrets use."""
+    """Return True if the word is common in error messages about secrets, such as "invalid" or "the"."""
     return word.lower() in _DIAGNOSES or word.lower() in _OPENERS
 
 
 def is_diagnosis(text: str) -> bool:
-    """Return True if the text starts like "expired" or "This field is required"."""
+    """Return True if the text starts like an error message about a secret: "expired", "This field is required"."""
     words = [word.strip(".,:;!()`") for word in text[:100].split()]
     if words and is_known_word(words[0]):
         for word in words:
@@ -77,10 +89,15 @@ def is_diagnosis(text: str) -> bool:
 
 
 def is_error_code(text: str, kind: Kind, *, is_expected: bool) -> bool:
-    """Return True for a name such as `invalid_grant`, `AccessDenied` or `NoCredentialsError`.
+    """Return True if `text` is an error code, such as `invalid_grant`, `AccessDenied` or `NoCredentialsError`.
 
-    A password such as `bad_wolf` has the same form. So every word must be known, unless the text around it makes an
-    error `is_expected`.
+    A password such as `bad_wolf` has the same form. So by default, every word must be common in error codes.
+
+    Args:
+        text: The value that follows a secret name.
+        kind: The kind of secret that the name indicates.
+        is_expected: True if the preceding text announces an error, as "cannot refresh token:" does. One word such as
+            "invalid" or "denied" is then enough.
     """
     if _ERROR_CLASS.fullmatch(text):
         return True
@@ -93,7 +110,10 @@ def is_error_code(text: str, kind: Kind, *, is_expected: bool) -> bool:
 
 
 def looks_generated(text: str) -> bool:
-    """Return True for text that changes between digits and letters, or between cases, more often than a name does."""
+    """Return True if the text looks randomly generated, like an API key.
+
+    Such text has at least 12 characters, and switches often between letters and digits or between lower and upper case.
+    """
     text = text[:200].lstrip("•")
     if len(text) < 12 or _NOT_GENERATED.search(text):
         return False
@@ -103,7 +123,9 @@ def looks_generated(text: str) -> bool:
 def is_secret_string(name: str, kind: Kind, text: str) -> bool:
     """Return True if a string must be masked as the value of the field `name`."""
     if kind is Kind.POSSIBLE:
+        # A UUID counts as a secret only if the name ends with "id", as `secret_id` does.
         return looks_generated(text) and (name.lower().endswith("id") or not _UUID.search(text[:200]))
+    # The environment variable PWD is the working directory.
     if is_empty(text) or (name == "PWD" and text.startswith("/") and len(text) < 200):
         return False
     if _COUNT.fullmatch(text) and _COUNT_NAME.search(name[-MAX_NAME_LENGTH:]):
@@ -122,11 +144,12 @@ def is_secret_value(name: str, kind: Kind, value: Any) -> bool:
     if isinstance(value, Mapping | list | tuple):
         if kind is Kind.POSSIBLE:
             return False
-        # A list of validation errors, or counts of tokens, is shown.
+        # An object is masked unless it is empty or counts tokens. A list is masked if any item is nested or secret, so
+        # a list of validation errors is shown.
         if isinstance(value, Mapping) and not _COUNT_NAME.search(name[-MAX_NAME_LENGTH:]):
             return bool(value)
         items = value.values() if isinstance(value, Mapping) else value
         return any(isinstance(item, Mapping | list | tuple) or is_secret_value(name, kind, item) for item in items)
-    # A number that was parsed without losing digits has them in `text`.
+    # A `RawJSON` number keeps its exact digits in `text`.
     text = value if isinstance(value, str) else str(getattr(value, "text", value))
     return is_secret_string(name, kind, text)
