@@ -1,10 +1,11 @@
 """Run a management command in a child process, and restart that process when the code changes.
 
-Django's `run_with_reloader()` watches the files from inside the child, which suits only `runserver`. It exits in the
-middle of a handler, overlooks new files, and ends for good if another command meets a syntax error in `django.setup()`.
-Here the parent uses Django's `StatReloader` to watch the files, and asks the child to stop.
+Django's `run_with_reloader()` suits only `runserver`, because it watches the files from inside the child. It would exit
+in the middle of a handler, overlook new files, and stop permanently after a syntax error in `django.setup()`. Here the
+parent, `Supervisor`, watches the files with Django's `StatReloader`, and asks the child to stop.
 
-The two processes share a socket. The child sends a byte when it has started, and stops if the parent's end closes.
+The two processes share a socket. The child calls `connect_to_parent`, which sends one byte to show that it has started.
+The child stops if the parent's end of the socket closes, so it does not outlive the parent.
 """
 
 import os
@@ -29,11 +30,12 @@ NOTICE_SECONDS = 2
 
 
 class ProjectReloader(autoreload.StatReloader):
-    """Also watches the project's modules that this process has not imported, such as a new `handlers.py`."""
+    """A `StatReloader` that also watches project modules that are not imported yet, such as a new `handlers.py`."""
 
     def watched_files(self, include_globs: bool = True) -> Iterator[Path]:
         for path in (*super().watched_files(include_globs), *_iter_project_modules()):
-            if not path.name.startswith(".") and not path.is_dir():  # An editor's swap file also changes its directory.
+            # Ignore editors' hidden swap files, and directories, whose modification times those files change.
+            if not path.name.startswith(".") and not path.is_dir():
                 yield path
 
 
@@ -64,7 +66,11 @@ def _walk_modules(root: Path) -> Iterator[Path]:
 
 
 class Supervisor:
-    """The parent process. `write` prints a line for the developer."""
+    """Runs the current command in a child process, and restarts the child when a file changes or it crashes.
+
+    Args:
+        write: A function that prints one line for the developer.
+    """
 
     def __init__(self, write: Callable[[str], object]) -> None:
         self.write = write
@@ -86,6 +92,7 @@ class Supervisor:
                     time.sleep(self.reloader.SLEEP_TIME)
 
     def handle_signal(self, *_: object) -> None:
+        """Ask the child to stop on the first SIGINT or SIGTERM, and kill it on the second."""
         if self.child and self.is_stopping:
             self.child.kill()
         elif self.child:
@@ -93,7 +100,12 @@ class Supervisor:
         self.is_stopping = True
 
     def run_child(self) -> bool:
-        """Run one child until it exits. Return False if another would fail in the same way."""
+        """Start a child process, and wait until it exits or has been stopped.
+
+        Returns:
+            False if the child failed to start or its drainer failed, so that a restart is useless until the code
+                changes. True otherwise.
+        """
         own_end, child_end = socket.socketpair()
         with own_end, child_end:
             arguments = [*autoreload.get_child_arguments(), f"{SOCKET_OPTION}={child_end.fileno()}"]
@@ -112,12 +124,16 @@ class Supervisor:
             return True
         if not has_started or child.returncode == os.EX_SOFTWARE:
             return False
-        # A handler was stuck or has crashed. That uses an attempt, so its message cannot cause restarts for ever.
+        # A handler was stuck or has crashed the process. Either uses one of the attempts of its message, so the message
+        # cannot cause endless restarts.
         self.write(f"The worker has exited with status {child.returncode}. Restarting.")
         return True
 
     def stop_child(self, child: subprocess.Popen[bytes]) -> None:
-        """Wait for the running handlers, whose time limits bound the wait. Killing them would use their attempts."""
+        """Ask the child process to stop, and wait until its running handlers have finished.
+
+        Killing the child would cost each running message an attempt. The handlers' time limits bound the wait.
+        """
         child.terminate()
         try:
             child.wait(NOTICE_SECONDS)
@@ -127,7 +143,7 @@ class Supervisor:
         autoreload.ensure_echo_on()
 
     def report_change(self) -> bool:
-        """Return True, and name the file, if one was added, edited or deleted since the child was started."""
+        """Return True, and print the path, if a file was added, edited or deleted since the child started."""
         changes = set(self.reloader.snapshot_files()) ^ set(self.modified_times.items())
         if changes:
             path, _modified_time = min(changes)
@@ -142,12 +158,12 @@ def connect_to_parent(descriptor: int) -> threading.Event:
 
     def stop_with_parent() -> None:
         with suppress(OSError):
-            parent.recv(1)
+            parent.recv(1)  # The parent never sends, so this blocks until the socket is closed or shut down.
         stop.set()
 
     def handle_signal(*_: object) -> None:
         # Ctrl-C reaches the child twice: from the terminal and from the parent. `stop.set()` takes a lock, so it would
-        # deadlock in a nested signal handler. This wakes the thread instead.
+        # deadlock in a nested signal handler. Shutting down the socket makes `stop_with_parent` set the event instead.
         with suppress(OSError):
             parent.shutdown(socket.SHUT_RD)
 

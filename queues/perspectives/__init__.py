@@ -1,10 +1,24 @@
-"""The event store and its perspectives (read models, also known as projections).
+"""The event store and its perspectives, which are read models that workers keep up to date from events.
 
-- `streams` appends and reads events. A trigger queues each one for the perspectives that subscribe to its type.
+Start reading at `streams`, and then `applying`.
+
+- `streams` appends and reads events. A trigger queues each event for the perspectives that subscribe to its type.
 - `applying` applies a queued event, for the drainer.
-- `subscriptions` stores what the code declares, and `missing` finds what is stored but no longer declared.
+- `subscriptions` stores the perspectives that the code declares. `missing` finds those that are no longer declared.
 - `catch_up` queues the events that precede a subscription, and `rebuild` applies all events again.
 - `status` says whether a read model is up to date, and if not, why.
+
+Terms:
+
+- A *projection* is the function and options that the code registers with `@projects`. A `Perspective` is its stored
+  state, and the *read model* is the data that the function writes.
+- A perspective's *key* is its first name, which still identifies it after a rename.
+- A *subscription* says that a perspective applies one event type. To *retire* it is to stop queueing those events.
+- An event's *version* is its number within its stream. Its *position* orders it among the events of all streams.
+- A *cursor* is the highest version of one stream that a perspective has applied.
+- A *sequential* perspective applies one event at a time across all streams (`independent_streams=False`).
+- A *catch-up* queues and applies the stored events that a perspective lacks.
+- A dead-lettered event is *overtaken* if the perspective has applied an event that should have followed it.
 """
 
 from queues.perspectives.applying import apply

@@ -1,4 +1,14 @@
-"""Apply a queued event to a perspective, exactly once. `key` is the perspective's `Perspective.key`."""
+"""Apply a queued event to a perspective's read model, exactly once.
+
+For each stream, a perspective has a *cursor*: the highest version (event number) that it has applied. `apply` calls the
+projection, which is the function registered with `@projects`, and advances the cursor in the same transaction. An event
+at or below the cursor is normally skipped.
+
+The exception is the recovery of a dead-lettered event that has been *overtaken*, which means that later events were
+applied while it was a dead letter. `_apply_overtaken` handles that case.
+
+Throughout this module, `key` is the primary key of the `Perspective`.
+"""
 
 from datetime import timedelta
 from uuid import UUID
@@ -39,12 +49,13 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
     if cursor_version is None:  # Waiting for the rebuild instead would use up the projection's time limit.
         raise Delay(REBUILD_DELAY, "The stream is being rebuilt.")
 
+    # A message has a `dead_letter_id` only if it is the recovery of a dead-lettered event.
     if message.meta.dead_letter_id is None:
         return _apply_in_order(projection, key, message, cursor_version)
 
     perspective = Perspective.objects.get(key=key)
     dead_event = DeadEvent.objects.filter(perspective_name=key, event_id=message.id)
-    # A cursor stops only at an event that has been applied, whatever its letter says.
+    # If the cursor is exactly at this event, the event has been applied, even if a `DeadEvent` row remains.
     is_unapplied = version != cursor_version and dead_event.exists()
     is_blocking = StreamBlock.objects.filter(pk=message.meta.dead_letter_id).exists()
     if is_unapplied and is_overtaken(perspective, message.id, is_blocking=is_blocking):
@@ -53,27 +64,35 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
         skipped = _apply_in_order(projection, key, message, cursor_version)
     if skipped in (None, ALREADY_APPLIED):
         dead_event.delete()
-    # A recovery usually follows a fix, which may also concern the events that the rebuild has already applied.
+    # Another build started the current rebuild. A recovery usually follows a fix to the code, and that fix may also
+    # affect the events that the rebuild has already applied.
     if perspective.reset_build and not is_this_build(perspective.reset_build):
         Perspective.objects.filter(key=key).update(rebuild_reason=RebuildReason.BUILD_CHANGED)
     return skipped
 
 
 def is_this_build(build: str) -> bool:
-    """Return True if a build's name shows that it has the code of this process."""
+    """Return True if `build` is the name of the build (deployed version) that this process runs.
+
+    The default name, `UNVERSIONED`, never matches, because it does not identify the code.
+    """
     return build != UNVERSIONED and build == conf().generation
 
 
 def _locate(message: Message) -> tuple[UUID, int]:
+    """Return the stream ID and version of the event in `message`."""
     assert message.meta.stream_id is not None
     assert message.meta.version is not None
     return message.meta.stream_id, message.meta.version
 
 
 def _apply_in_order(projection: Projection, key: str, message: Message, cursor_version: int) -> Skipped | None:
+    """Call the projection and advance the cursor, or return `ALREADY_APPLIED` if the cursor has reached the event."""
     stream_id, version = _locate(message)
     if version <= cursor_version:
         return ALREADY_APPLIED
+    # A gap is normal, because the perspective may not subscribe to every type in the stream. It is an error only if an
+    # event in the gap is queued behind this event.
     gap = range(cursor_version + 1, version)
     if gap and events.is_any_queued_after(key, stream_id, gap, message.meta.position):
         raise Terminal(f"Version {version} is queued ahead of an earlier event of its stream.")
@@ -84,11 +103,15 @@ def _apply_in_order(projection: Projection, key: str, message: Message, cursor_v
 
 
 def is_overtaken(perspective: Perspective, event_id: UUID, *, is_blocking: bool = False) -> bool:
-    """Return True if the perspective has applied an event that must follow this one.
+    """Return True if the perspective has already applied an event that should have followed the event `event_id`.
+
+    That is a later event of the same stream or, for a sequential perspective, a later event of any stream.
 
     Args:
-        is_blocking: The event's letter has blocked the perspective all along. Any event of another stream that ran
-            before it was therefore concurrent.
+        perspective: The perspective to check.
+        event_id: The ID of a dead-lettered event.
+        is_blocking: True if the event's dead letter has blocked the perspective ever since the failure. Other streams
+            are then ignored, because any of their events that ran first were appended concurrently with this event.
     """
     event = StoredEvent.objects.only("stream_id", "version", "position").filter(pk=event_id).first()
     if event is None:
@@ -106,7 +129,15 @@ def is_overtaken(perspective: Perspective, event_id: UUID, *, is_blocking: bool 
 def _apply_overtaken(
     projection: Projection, perspective: Perspective, message: Message, cursor_version: int
 ) -> Skipped | None:
-    """Apply an overtaken event in the best way that the projection allows, or skip it if there is none."""
+    """Apply a recovered event although the perspective has already applied later events.
+
+    The first option that the projection supports is used:
+
+    1. If it is `commutative`, order does not matter, so apply the event.
+    2. If the stream can be rewound, delete the stream's data and apply its events again in order.
+    3. If the perspective can be rebuilt, apply the event out of order and flag the perspective for a rebuild.
+    4. Otherwise, do not apply the event, and return `Skipped` with the reason.
+    """
     stream_id, version = _locate(message)
     if not projection.commutative:
         if can_rewind(projection, perspective):
@@ -127,7 +158,11 @@ def _apply_overtaken(
 
 
 def can_rewind(projection: Projection, perspective: Perspective) -> bool:
-    """Return True if this build can reapply one stream without losing what another build has applied."""
+    """Return True if it is safe to delete one stream's data with `rewind` and apply its events again.
+
+    The streams must be independent. This build must also handle every subscribed event type, or the data from the other
+    types would be lost.
+    """
     return bool(projection.rewind) and not perspective.is_sequential and not find_unknown_types(projection, perspective)
 
 
@@ -138,6 +173,7 @@ def find_unknown_types(projection: Projection, perspective: Perspective) -> list
 
 
 def _reapply_stream(projection: Projection, perspective: Perspective, message: Message, cursor_version: int) -> None:
+    """Rewind a stream and apply its events up to the cursor, including `message` but no other dead-lettered event."""
     assert projection.rewind is not None
     stream_id, _version = _locate(message)
     stream_events = get_stream_events(projection, perspective, stream_id).filter(version__lte=cursor_version)
@@ -151,7 +187,7 @@ def _reapply_stream(projection: Projection, perspective: Perspective, message: M
 
 
 def get_start_position(projection: Projection, perspective: Perspective) -> int:
-    """Return the position after which events are applied again, by a rebuild or after `rewind`."""
+    """Return the event store position after which a rebuild or rewind starts. It is 0 unless `start="now"` is set."""
     return perspective.start_position if projection.start == "now" else 0
 
 
@@ -165,7 +201,7 @@ def get_stream_events(projection: Projection, perspective: Perspective, stream_i
 
 
 def get_dead_event_ids(key: str, stored: QuerySet[StoredEvent]) -> set[UUID]:
-    """Return the IDs of those events that the perspective has dead-lettered and has not applied since."""
+    """Return the IDs of the events in `stored` that the perspective has dead-lettered and not applied since."""
     is_dead = Exists(DeadEvent.objects.filter(perspective_name=key, event_id=OuterRef("event_id")))
     return set(stored.filter(is_dead).values_list("event_id", flat=True))
 

@@ -1,15 +1,17 @@
-"""Queue the events that a perspective lacks, so that drainers apply them like any other event.
+"""Queue the stored events that a perspective lacks, so that drainers apply them like any other event.
 
-Whenever its subscriptions change, and when it is reset, a perspective stops running and is *prepared*. Drainers do that
-in short transactions, so it can be interrupted anywhere:
+A new perspective, for example, lacks all the events that were appended before it subscribed. When a perspective gains
+subscriptions or is reset for a rebuild, it enters the stage PREPARING, in which none of its events are applied.
+Drainers then call `advance` repeatedly. Each call is one short transaction, so the work can be interrupted anywhere:
 
-1. Wait for the transactions that may not have seen the change, and then note the end of the event store. Every later
-   event is queued when it is appended.
-2. Wait for the transactions that have appended events, so that every event up to that end is visible.
-3. Queue those of these events that the perspective lacks, ahead of the later ones.
-4. Move its letters, and the events that were already queued, to their places among them.
+1. Wait for the open transactions that may not have seen the change. Then save the current end of the event store as
+   `end_position`. Every later event is queued by a trigger when it is appended.
+2. Wait for the open transactions that have appended events, so that every event up to `end_position` is visible.
+3. Queue the events up to `end_position` that the perspective lacks, ahead of the later events.
+4. Move the perspective's dead letters, and the events that were already queued, into order among those events.
 
-Waiting means looking again at the next poll, so neither appends nor the drainer's other work are held up.
+The perspective then returns to the stage RUNNING. Steps 1 and 2 do not block: they check again at the next poll, so
+that neither appends nor the drainer's other work are held up.
 """
 
 from django.db import OperationalError, transaction
@@ -28,18 +30,22 @@ log = get_logger(__name__)
 
 BATCH_SIZE = 1_000
 LOCK_TIMEOUT_SECONDS = 2
-"""The drain loop, which also renews leases, waits during each step."""
+"""Short, because each step runs in the drainer's loop, which must also renew leases."""
 
 _IS_IN_PROGRESS_SQL = "SELECT stage <> 'running' OR catch_up_total IS NOT NULL FROM queues_perspectives WHERE key = %s"
 
 
 def stop_running(perspective: Perspective, stage: Stage) -> None:
-    """Save a perspective, which the caller has locked, in a new stage. Events that are being applied roll back."""
+    """Save a perspective in a new `stage`, and revoke the drainers' leases on its streams.
+
+    Events that are being applied at that moment roll back. The caller must have locked the perspective's row.
+    """
     events.lock_claims(perspective.key)
     perspective.stage = stage
     perspective.end_position = perspective.awaited_transactions = None
     perspective.save()
     leased = Stream.objects.filter(queue=perspective.queue.name, lease_token__isnull=False)
+    # Lock the rows in a fixed order before updating them.
     list(leased.order_by("stream_id").select_for_update().values_list("stream_id"))
     leased.update(lease_token=None, lease_expiry=None, instance_id=None)
 
@@ -69,6 +75,7 @@ def advance(key: str) -> bool:
 
 
 def _take_step(perspective: Perspective) -> bool:
+    """Do the next batch of work for a perspective's catch-up. Return True if more can be done at once."""
     if perspective.stage == Stage.PREPARING:
         if not _find_end(perspective):
             return False
@@ -84,7 +91,11 @@ def _take_step(perspective: Perspective) -> bool:
 
 
 def _find_end(perspective: Perspective) -> bool:
-    """Do steps 1 and 2. Return False while a transaction is awaited."""
+    """Set `end_position`, the last position that the catch-up covers (steps 1 and 2 in the module docstring).
+
+    Returns:
+        True once every event up to that position is visible, or False while older transactions are still open.
+    """
     if perspective.end_position is None:
         if not _have_transactions_ended(perspective, include_snapshots=True):
             return False
@@ -95,6 +106,13 @@ def _find_end(perspective: Perspective) -> bool:
 
 
 def _have_transactions_ended(perspective: Perspective, *, include_snapshots: bool) -> bool:
+    """Return True once the transactions that the catch-up is waiting for have ended.
+
+    The first call saves the open transactions that have appended events in `perspective.awaited_transactions`, which is
+    None until then. Later calls only remove those that have ended, so new transactions cannot prolong the wait.
+
+    With `include_snapshots`, also wait for transactions that could still append with an old snapshot.
+    """
     if perspective.awaited_transactions == []:
         return True
     transactions = events.get_appending_transactions(include_snapshots=include_snapshots)
@@ -105,7 +123,7 @@ def _have_transactions_ended(perspective: Perspective, *, include_snapshots: boo
 
 
 def _enqueue_batch(perspective: Perspective) -> bool:
-    """Do a part of step 3. Return True if more remains."""
+    """Queue a batch of the earlier events that the perspective lacks. Return True if more may remain."""
     for subscription in perspective.subscriptions.filter(catch_up_after__isnull=False).order_by("event_type"):
         params = [perspective.key, subscription.event_type, subscription.catch_up_after, BATCH_SIZE]
         subscription.catch_up_after = fetch_value("SELECT queues_enqueue_earlier_events(%s, %s, %s, %s)", params)
@@ -116,7 +134,7 @@ def _enqueue_batch(perspective: Perspective) -> bool:
 
 
 def _reorder_batch(perspective: Perspective) -> bool:
-    """Do a part of step 4. Return True if more remains."""
+    """Move a batch of dead letters or already queued events into event order. Return True if more may remain."""
     # Letters come first, because recovering one turns it into a queued event.
     store = dead_letter_store()
     if store and store.reorder_events(perspective.key, BATCH_SIZE):
@@ -125,7 +143,10 @@ def _reorder_batch(perspective: Perspective) -> bool:
 
 
 def _check_added_types(perspective: Perspective) -> None:
-    """Ask for a rebuild if an added type has earlier events. Applying them now would put them out of order."""
+    """Flag the perspective for a rebuild if it has missed earlier events of a newly subscribed type.
+
+    The perspective has already applied other events, so applying the missed events now would break their order.
+    """
     assert perspective.end_position is not None
     added = perspective.subscriptions.filter(check_after__isnull=False)
     for event_type, after in added.values_list("event_type", "check_after"):
@@ -136,7 +157,11 @@ def _check_added_types(perspective: Perspective) -> None:
 
 
 def _start_running(perspective: Perspective) -> None:
-    """Let drainers claim the events, unless the perspective may be another one that was renamed without saying so."""
+    """Set the perspective's stage to RUNNING, so that drainers can claim its events.
+
+    If the perspective is new while a stored perspective is missing from the code, it may be an undeclared rename. It
+    then waits in the stage POSSIBLE_RENAME instead.
+    """
     if perspective.is_new:
         missing = find_possible_former_names()
         if missing:
@@ -146,13 +171,18 @@ def _start_running(perspective: Perspective) -> None:
             return
     perspective.stage = Stage.RUNNING
     perspective.is_new = False
-    # New events do not wake a blocked stream, but these can precede its block.
+    # A new event does not wake a stream that a dead letter blocks. But the catch-up may have queued events ahead of
+    # that letter, so make the blocked streams due.
     blocked = Stream.objects.filter(queue=perspective.queue.name, held_by__isnull=False)
     blocked.update(due_at=Now(), version=F("version") + 1)
 
 
 def _follow_progress(perspective: Perspective) -> None:
-    """Record the end of a catch-up, or that this build is about to continue the rebuild of another."""
+    """Clear the perspective's catch-up fields once the catch-up has finished.
+
+    While events remain, flag the perspective for another rebuild if a different build started the current rebuild. The
+    read model would otherwise mix the results of two versions of the code.
+    """
     if perspective.catch_up_events.exists():
         if perspective.reset_build not in ("", conf().generation):
             perspective.rebuild_reason = RebuildReason.BUILD_CHANGED

@@ -1,4 +1,9 @@
-"""Find the stored subscriptions that the running code lacks."""
+"""Find the subscriptions that are stored in the database but that the running code no longer declares.
+
+A deploy that removes a perspective, one of its event types or an `on_dead_letter` hook leaves its subscription behind.
+Work is then still queued for it, until an operator retires the subscription. Workers report their handlers in
+`ServiceInstance` rows, and this module compares those reports with the stored subscriptions.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -22,11 +27,13 @@ class SubscriptionKind(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class MissingSubscription:
-    """A whole perspective, one event type of a perspective, or the dead-letter hook of a type.
+    """A stored subscription for which the running code has no handler.
 
     Attributes:
-        key, name: The perspective's key and newest name. Empty for a hook.
-        type: The event type, or the type that the hook watches. Empty for a whole perspective.
+        kind: Whether a whole perspective, one of its event types, or an `on_dead_letter` hook is missing.
+        key: The perspective's key. Empty for a hook.
+        name: The perspective's newest name. Empty for a hook.
+        type: The event type, or the message type that the hook watches. Empty for a whole perspective.
     """
 
     kind: SubscriptionKind
@@ -36,7 +43,15 @@ class MissingSubscription:
 
 
 class KnownHandlers:
-    """The handlers and projections that some workers have reported, and optionally those of this process."""
+    """The message types and perspectives that a set of workers can handle, according to their heartbeats.
+
+    Args:
+        instances: The workers whose reports are read.
+        include_own: Also include the handlers and projections that are registered in this process.
+
+    Attributes:
+        types: The message types that have a handler, including their former and later names.
+    """
 
     def __init__(self, instances: QuerySet[ServiceInstance], *, include_own: bool) -> None:
         reports = list(instances.values_list("metadata__types", "metadata__perspectives").distinct())
@@ -50,19 +65,29 @@ class KnownHandlers:
                 self._event_types[name].update(registry.with_other_names(event_types))
 
     def get_event_types(self, names: Iterable[str]) -> set[str]:
-        """Return the types that are applied to a perspective with any of these names."""
+        """Return the event types that the workers apply to a perspective, given its current and former `names`.
+
+        The result is empty if no worker has the perspective.
+        """
         return {event_type for name in names for event_type in self._event_types[name]}
 
 
 def find_missing_in_build() -> list[MissingSubscription]:
-    """Return the subscriptions that this build lacks, except those of other services that share the database."""
+    """Return the stored subscriptions that the code of this process lacks.
+
+    Several services can share the database, so a subscription is left out if a live worker of another service has it.
+    """
     return _find_missing(ServiceInstance.objects.live().exclude(service_name=conf().service))
 
 
 def find_possible_former_names() -> list[str]:
-    """Return the perspectives that this build lacks, and so may have renamed without saying so."""
+    """Return the names of the stored perspectives that this build no longer declares.
+
+    A new perspective might be one of them, renamed by a developer who forgot to pass `former_names`.
+    """
     names = {missing.name for missing in find_missing_in_build() if missing.kind is SubscriptionKind.PERSPECTIVE}
-    # If this service has just dropped a perspective, another service may have it only because it runs the old code.
+    # `find_missing_in_build` leaves out the perspectives of other services. Add those that this service also had until
+    # recently, because the other service may simply still be running the old code.
     previous = KnownHandlers(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
         if previous.get_event_types(perspective.names) and not any(map(registry.projection, perspective.names)):
@@ -95,7 +120,7 @@ def _find_missing(instances: QuerySet[ServiceInstance]) -> list[MissingSubscript
 
 
 def load_subscribed_types() -> defaultdict[str, set[str]]:
-    """Return the subscribed event types by the key of their perspective."""
+    """Return a mapping from each perspective's key to the event types that it subscribes to."""
     subscribed = defaultdict(set)
     for key, event_type in PerspectiveSubscription.objects.values_list("perspective_name", "event_type"):
         subscribed[key].add(event_type)

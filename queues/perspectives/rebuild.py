@@ -1,12 +1,14 @@
-"""Rebuild a perspective from the event store.
+"""Rebuild a perspective's read model from the event store, either as a whole or for one stream.
 
-For a whole rebuild, one transaction empties the read model and the cursors. The perspective then catches up like a new
-one, so an event that fails gets a letter.
+`reset` starts a whole rebuild. In one transaction, it empties the read model and deletes the cursors, which record how
+far each stream has been applied. The perspective then catches up like a new one (see `catch_up`), so an event that
+fails becomes a dead letter.
 
-A single stream is rewound and applied again in one transaction, so readers see either its old state or its new state.
-Its queued events are left to drainers.
+`rebuild_stream` deletes one stream's data with the projection's `rewind` function, and applies its events again. It
+uses one transaction, so readers see either the old state or the new state. Events that are still queued are left to the
+drainers.
 
-Neither applies events that are dead-lettered or were given up.
+Both functions skip events that are dead-lettered or were given up.
 """
 
 from dataclasses import dataclass
@@ -43,7 +45,13 @@ class RebuildError(QueuesError):
 
 @dataclass(frozen=True, kw_only=True)
 class RebuiltStream:
-    """How many events of a stream were applied, and how many were left out because they are dead-lettered."""
+    """The result of rebuilding one stream.
+
+    Attributes:
+        applied: The number of events that were applied.
+        dead_lettered: The number of events that were skipped because they are dead-lettered or were given up.
+        is_blocked: True if a dead letter still blocks the stream.
+    """
 
     applied: int
     dead_lettered: int
@@ -51,7 +59,12 @@ class RebuiltStream:
 
 
 def check_build(projection: Projection, perspective: Perspective) -> None:
-    """Raise RebuildError unless this build can give the perspective all of its events."""
+    """Check that the code of this process is able to rebuild the perspective.
+
+    Raises:
+        RebuildError: The projection lacks an event type that the perspective subscribes to. Or another build has made
+            the perspective sequential, and this projection does not set `independent_streams`.
+    """
     if unknown := find_unknown_types(projection, perspective):
         raise RebuildError(
             f"{projection.perspective} also subscribes to {', '.join(unknown)}, which this build does not apply."
@@ -65,23 +78,33 @@ def check_build(projection: Projection, perspective: Perspective) -> None:
 
 
 def can_resume(perspective: Perspective) -> bool:
-    """Return True if the finished part of a rebuild is known to be what this build would produce."""
+    """Return True if an unfinished rebuild can continue instead of starting over.
+
+    That is safe if this build started the rebuild, and nothing has flagged the perspective for another rebuild since.
+    """
     return is_this_build(perspective.reset_build) and not perspective.rebuild_reason
 
 
 @transaction.atomic
 def reset(projection: Projection, key: str) -> None:
-    """Empty a read model, and start a catch-up. An error, also one of the projection's own, changes nothing.
+    """Start a whole rebuild: empty the perspective's read model, and start a catch-up of its events.
+
+    Any exception, including one from the projection's `reset` or `rewind` function, rolls everything back.
+
+    Args:
+        projection: The function and options that were registered with `@projects`.
+        key: The primary key of the `Perspective`.
 
     Raises:
-        RebuildError: The read model cannot be emptied. See also `check_build`.
+        RebuildError: The projection has no function to empty the read model, or `check_build` has failed.
         OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
     """
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
     events.lock_for_rebuild(key, ALL_STREAMS)
     perspective = Perspective.objects.select_for_update().get(key=key)
     check_build(projection, perspective)
-    events.lock_claims(key)  # Emptying can take long, and each claimed event would use up its delays meanwhile.
+    # Emptying can take long. An event that was claimed meanwhile would be delayed until it reached `max_delays`.
+    events.lock_claims(key)
     _empty_read_model(projection, perspective)
     perspective.cursors.delete()
     is_queued_as_before = perspective.stage == Stage.RUNNING and perspective.is_sequential == projection.is_sequential
@@ -92,13 +115,16 @@ def reset(projection: Projection, key: str) -> None:
     perspective.catch_up_total = None
     perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
     catch_up.stop_running(perspective, Stage.PREPARING)
-    if is_queued_as_before:  # No transaction can have missed a change, so a long query need not delay the rebuild.
+    if is_queued_as_before:
+        # New events are queued in the same way as before, so no open transaction can have missed a change. Skip the
+        # catch-up's first wait, which any long query would prolong.
         perspective.end_position = events.next_position()
         perspective.save()
     wakeups.wake(PERSPECTIVES)
 
 
 def _empty_read_model(projection: Projection, perspective: Perspective) -> None:
+    """Delete the perspective's data with the projection's `reset` function, or else with `rewind` for each stream."""
     if projection.reset:
         call(projection.reset)
     elif projection.rewind:
@@ -106,7 +132,7 @@ def _empty_read_model(projection: Projection, perspective: Perspective) -> None:
             event_type__in=perspective.subscriptions.values("event_type"),
             position__gt=get_start_position(projection, perspective),
         )
-        # A stream can have a cursor only, from a type that has been retired since.
+        # Include the streams that have a cursor, because all their events may be of a type that has since been retired.
         streams = stored.values_list("stream_id").union(perspective.cursors.values_list("stream_id"))
         for (stream_id,) in streams.iterator():
             call(projection.rewind, stream_id)
@@ -121,6 +147,11 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
 
     Appends to the stream continue meanwhile, and drainers delay its events. Any exception, including one raised by
     the projection, rolls the stream back to its previous state.
+
+    Args:
+        projection: The function and options that were registered with `@projects`.
+        key: The primary key of the `Perspective`.
+        stream_id: The stream to rebuild.
 
     Raises:
         RebuildError: The stream cannot be reset, or its events cannot be applied in order yet.
@@ -143,6 +174,7 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     unapplied = stream_events.filter(version__gt=cursor_version, version__lte=last_version)
     queued = perspective.queued_events.filter(stream_id=stream_id)
     is_queued = Q(event_id__in=queued.values("event_id"))
+    # Stop at the first event that is still queued or, in a blocked stream, at the first unapplied dead letter.
     stop_before = unapplied.filter(is_queued).aggregate(first=Min("version", default=last_version + 1))["first"]
     dead_event_ids = get_dead_event_ids(key, stream_events)
     is_dead = Q(event_id__in=dead_event_ids)
@@ -151,6 +183,7 @@ def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> Rebuilt
     ).exists()
     if is_blocked:
         stop_before = min([stop_before, *unapplied.filter(is_dead).values_list("version", flat=True)])
+    # An event after that point that is neither queued nor dead-lettered would never be applied.
     if unapplied.filter(version__gt=stop_before).exclude(is_queued | is_dead).exists():
         raise RebuildError(f"Later events cannot be backfilled while version {stop_before} is queued or dead-lettered.")
 

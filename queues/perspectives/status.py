@@ -1,4 +1,8 @@
-"""Say whether each read model is up to date, and if not, why. Every count is bounded."""
+"""Report whether each perspective's read model is up to date, and if not, why.
+
+Start at `get_statuses`. Every count stops at a cap, so that a large backlog cannot make the queries slow. A count of
+the cap plus 1 means "more than the cap".
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -16,6 +20,12 @@ from queues.perspectives.missing import KnownHandlers, MissingSubscription
 COUNT_CAP = 10_000
 PROGRESS_CAP = 1_000_000
 
+# Returns one row for each perspective, with these columns:
+# - lag, oldest_queued_at: The number of queued events, and when the oldest of them was queued.
+# - has_stopped: An operator has stopped one of those events, which schedules it for `queues_never()`.
+# - has_retries: An event has failed, and waits for its next attempt.
+# - blocked_streams: The number of streams that a dead letter blocks (`held_by`).
+# - catch_up_events: The number of events that remain in a catch-up, which queues them at negative positions.
 _COUNTS_SQL = """
 SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped,
        EXISTS (SELECT FROM wh_perspective_events w
@@ -45,27 +55,29 @@ class State(StrEnum):
     MISSING = "missing"
     """The running code lacks the perspective."""
     POSSIBLE_RENAME = "possible_rename"
-    """It is new while another perspective is missing, so its catch-up waits for an operator."""
+    """The perspective is new while another is missing, so it may be an undeclared rename. It waits for an operator."""
     MISSING_TYPE = "missing_type"
     """The running code lacks one of its event types."""
     NEEDS_REBUILD = "needs_rebuild"
     EVENT_STOPPED = "event_stopped"
     """An operator has stopped one of its events."""
     BLOCKED = "blocked"
+    """A dead letter blocks the later events of a stream."""
     PAUSED = "paused"
     NO_WORKER = "no_worker"
-    """It has work to do, and no live worker applies it."""
+    """The perspective has work to do, but no live worker has its projection."""
     RETRYING = "retrying"
-    """An event has failed or asked for a delay, and waits for its next attempt."""
+    """An event has failed, and waits for its next attempt."""
     AWAITING_TRANSACTIONS = "awaiting_transactions"
     """A catch-up waits for older database transactions to end."""
     REBUILDING = "rebuilding"
     CATCHING_UP = "catching_up"
     DEAD_LETTERS = "dead_letters"
-    """It has continued past events that are neither recovered nor given up."""
+    """The perspective has continued past dead-lettered events that are neither recovered nor given up."""
     APPLYING = "applying"
+    """Events are queued, and none of the states above applies."""
     INCOMPLETE = "incomplete"
-    """It lacks events that were given up."""
+    """The read model lacks events whose letters were given up."""
     UP_TO_DATE = "up_to_date"
 
 
@@ -74,8 +86,8 @@ class Progress:
     """The progress of a catch-up or rebuild.
 
     Attributes:
-        total: None while the events are still being queued.
-        remaining: Counted up to PROGRESS_CAP + 1.
+        total: The number of events to apply, or None while they are still being queued.
+        remaining: The number of events that are still queued, counted up to PROGRESS_CAP + 1.
     """
 
     total: int | None
@@ -97,8 +109,10 @@ class Status:
         states: Every state that applies, in the order of `State`. Never empty.
         lag: The number of queued events, up to COUNT_CAP + 1.
         oldest_queued_at: When the oldest of the counted events was queued.
-        blocked_streams: Counted up to COUNT_CAP + 1. A sequential perspective has a single stream.
-        given_up: The events that it lacks because they were given up, counted up to COUNT_CAP + 1.
+        blocked_streams: The number of streams that a dead letter blocks, up to COUNT_CAP + 1. A sequential perspective
+            queues all events in a single stream.
+        given_up: The number of events whose letters were given up, up to COUNT_CAP + 1.
+        progress: The progress of the current catch-up or rebuild, or None if there is none.
         missing_types: The subscribed event types that the running code lacks.
     """
 
@@ -113,17 +127,20 @@ class Status:
 
     @property
     def state(self) -> State:
+        """The most important of the states that apply."""
         return self.states[0]
 
 
 @dataclass(frozen=True, kw_only=True)
 class _SharedFacts:
-    """The facts that are read once for all perspectives.
+    """The data that `get_statuses` loads once and uses for every perspective.
 
     Attributes:
+        missing: The stored subscriptions that the running code lacks.
         with_letters: The keys of the perspectives that have dead letters.
-        given_up: The number of events that were given up, by key.
-        paused: The keys of the paused perspectives. "" pauses all of them.
+        given_up: The number of events that were given up, by the key of their perspective.
+        workers: The perspectives and event types that live workers can apply.
+        paused: The keys of the paused perspectives. If it contains "", all perspectives are paused.
     """
 
     missing: Sequence[MissingSubscription]
@@ -138,7 +155,7 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
 
     Args:
         now: The database's time.
-        missing: The result of `find_missing_everywhere`.
+        missing: The subscriptions that the running code lacks, from `missing.find_missing_everywhere`.
     """
     stored = Perspective.objects.exclude(names=[], stage=Stage.RETIRED)
     perspectives = sorted(stored, key=lambda perspective: perspective.name)

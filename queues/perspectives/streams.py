@@ -1,4 +1,7 @@
-"""Append events to streams, and read them back."""
+"""Append events to the event store, and read them back.
+
+An event belongs to a stream, such as one order. Its version is its number within that stream, starting at 1.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -19,12 +22,21 @@ from queues.models import StoredEvent
 from queues.store import events
 from queues.workers import renames, wakeups
 
-MAX_VERSION = 2**31 - 1
+MAX_VERSION = 2**31 - 1  # The largest value of a PostgreSQL integer column.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Appended:
-    """The id of an appended event and its version, which counts from 1 within the stream."""
+    """The result of `append_event`.
+
+    Attributes:
+        event_id: The ID of the stored event.
+        version: The event's number within its stream, starting at 1.
+
+    Example:
+        appended = append_event("order-1042", "orders.LineAdded", {"cents": 5000})
+        append_event("order-1042", "orders.Paid", {}, expected_version=appended.version)
+    """
 
     event_id: UUID
     version: int
@@ -32,14 +44,21 @@ class Appended:
 
 @dataclass(frozen=True, kw_only=True)
 class EventStream:
-    """A stream as `read_stream` found it. Iterating over it yields its events in order, each as a `Message`.
+    """The result of `read_stream`. Iterate over it to get the stream's events in order, each as a `Message`.
 
-    Events are loaded a page at a time, and a renamed type has its new name. An event whose payload cannot be
-    decoded raises `PayloadUnreadable`.
+    Events are loaded a page at a time. Those appended after the call to `read_stream` are not included. An event whose
+    type was renamed with `rename_type` has the new name.
 
     Attributes:
         stream_id: The stream's ID.
         version: The version of its last event, or 0 if it has none. Pass it to `append_event` as `expected_version`.
+
+    Raises:
+        PayloadUnreadable: During iteration, if the payload of an event cannot be decoded.
+
+    Example:
+        for event in read_stream("order-1042"):
+            print(event.meta.version, event.type, event.payload)
     """
 
     stream_id: UUID
@@ -63,22 +82,26 @@ def append_event(
 ) -> Appended:
     """Append an event to a stream and queue it for each subscribed perspective.
 
-    Runs in the current transaction, if any, and waits for a concurrent append to the same stream.
+    The event is stored in the current transaction, if there is one. If another transaction is appending to the same
+    stream, the call waits for that transaction to end.
 
     Args:
-        stream: The name or id of the stream.
+        stream: The name or ID of the stream, such as "order-1042". The first event creates the stream.
         event_type: The type that perspectives subscribe to.
-        data: The payload, as accepted by `send`.
-        expected_version: The version that the stream must be at, or 0 for a new stream. None skips the check.
+        data: The payload, in any form that `queues.send` accepts.
+        expected_version: The number of events that the stream must already have, so 0 for a new stream. None skips the
+            check.
         headers: Text values that projections receive as `message.headers`.
-        event_id: Makes the call idempotent. If the stream already has this event, its version is returned.
+        event_id: Makes the call idempotent. If the stream already has an event with this ID, nothing is appended. By
+            default, a new ID is generated.
 
     Returns:
-        An `Appended` with the event's ID and its version, which counts from 1 within the stream.
+        The ID and version of the new event, or of the existing event with `event_id`.
 
     Raises:
         VersionConflict: The stream is not at `expected_version`.
         InvalidMessage: An argument is invalid, or `event_id` belongs to another stream.
+        ImproperlyConfigured: The default database is not PostgreSQL.
 
     Example:
         append_event("order-1042", "orders.LineAdded", {"cents": 5000}, expected_version=0)
@@ -100,13 +123,22 @@ def append_event(
 
 
 def read_stream(stream: str | UUID) -> EventStream:
-    """Return a stream's version and its events up to that version.
+    """Return a stream's current version and its events up to that version.
 
     Args:
-        stream: The name or id of the stream. A stream that does not exist is empty.
+        stream: The name or ID of the stream.
+
+    Returns:
+        An iterable that loads the events lazily. If the stream does not exist, it is empty and its `version` is 0.
 
     Raises:
-        InvalidMessage: `stream` is neither a name nor an id.
+        InvalidMessage: `stream` is neither a string nor a UUID.
+        ImproperlyConfigured: The default database is not PostgreSQL.
+
+    Example:
+        order = read_stream("order-1042")
+        total = sum(event.payload["cents"] for event in order if event.type == "orders.LineAdded")
+        append_event("order-1042", "orders.Paid", {"cents": total}, expected_version=order.version)
     """
     stream_id = stream_uuid(stream) if isinstance(stream, str | UUID) else None
     if stream_id is None:
@@ -117,7 +149,10 @@ def read_stream(stream: str | UUID) -> EventStream:
 
 
 def build_message(event: StoredEvent, event_type: str) -> Message:
-    """Convert a stored event. It does not come from a queue, so it is a replay, in its first attempt."""
+    """Convert a stored event to a `Message` of the type `event_type`.
+
+    The event does not come from a queue, so the message is marked with `is_replay` and reports a first attempt.
+    """
     metadata = read_metadata(event.metadata, conf().max_payload_depth)
     raw_payload = None if event.envelope_raw is None else bytes(event.envelope_raw)
     return Message(

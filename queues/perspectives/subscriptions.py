@@ -1,6 +1,11 @@
-"""Store the perspectives that the code declares, and retire the subscriptions that it no longer has.
+"""Keep the stored perspectives and their subscriptions in line with the `@projects` declarations in the code.
 
-Old and new builds run side by side during a deploy. So a build only adds to what is stored, and an operator retires.
+`subscribe` creates or updates a `Perspective` row for each declared projection, and one subscription for each of its
+event types. It never removes a subscription, because old and new builds run side by side during a deploy. An operator
+does that later, through `retire`.
+
+A perspective can be renamed with `former_names`. Its row therefore has a fixed `key` and a list of all its `names`, and
+a projection matches a row if they have any name in common.
 """
 
 from collections.abc import Collection, Sequence
@@ -37,9 +42,10 @@ DELETE_BATCH_SIZE = 10_000
 
 
 def subscribe() -> None:
-    """Bring the stored perspectives up to date with the registered projections, and tell the registry their keys.
+    """Create or update the stored perspective of each registered projection.
 
-    This writes nothing unless the declarations have changed.
+    This also fills `registry.perspective_keys`, which maps each perspective's name to the primary key of its row.
+    Nothing is written to the database unless the declarations have changed.
 
     Raises:
         OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
@@ -67,12 +73,18 @@ def subscribe() -> None:
 
 
 def find_perspective(name: str) -> Perspective | None:
-    """Return the stored perspective that has, or once had, a name."""
+    """Return the stored perspective whose current or former name is `name`, or None."""
     return Perspective.objects.filter(names__contains=[name]).first()
 
 
 def find_reused_names(stored: Sequence[Perspective]) -> dict[str, str]:
-    """Return {name: other name} for each projection that cannot run, because its name is a former name of another."""
+    """Find the projections that cannot run because their name is a former name of another perspective.
+
+    For example, "totals" was renamed to "sums", and the code now declares both. The stored row belongs to "sums".
+
+    Returns:
+        A mapping from each reused name to the name of the projection that owns the row, such as {"totals": "sums"}.
+    """
     reused: dict[str, str] = {}
     for perspective in stored:
         claimants: list[str] = []
@@ -89,7 +101,10 @@ def _find_matches(projection: Projection, stored: Sequence[Perspective]) -> list
 
 
 def _get_names(projection: Projection, stored_names: list[str]) -> list[str]:
-    """Return all names, with the newest first. An older build changes nothing."""
+    """Return the names to store for a perspective: the projection's names, followed by the other stored names.
+
+    If the projection has no new name, the stored order is kept, so that an older build cannot undo a rename.
+    """
     if set(projection.names) <= set(stored_names):
         return stored_names
     return list(dict.fromkeys([*projection.names, *stored_names]))
@@ -101,6 +116,7 @@ def _is_up_to_date(projection: Projection, perspective: Perspective, subscribed:
 
 
 def _needs_preparing(projection: Projection, perspective: Perspective, subscribed: set[str]) -> bool:
+    """Return True if the perspective needs a catch-up: it is retired, becomes sequential or gains an event type."""
     return (
         perspective.stage == Stage.RETIRED
         or (projection.is_sequential and not perspective.is_sequential)
@@ -110,6 +126,7 @@ def _needs_preparing(projection: Projection, perspective: Perspective, subscribe
 
 @transaction.atomic
 def _store(projection: Projection) -> Perspective:
+    """Create or update the `Perspective` row and the subscriptions of one projection, and return the row."""
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
     execute("SELECT pg_advisory_xact_lock(hashtext('queues.subscribe'))")
     adopt_subscriptions()
@@ -129,16 +146,21 @@ def _store(projection: Projection) -> Perspective:
 
 
 def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
-    """Choose the row that continues. There are several if a rename was first deployed without its declaration."""
+    """Choose one of the `Perspective` rows that match a projection, and give it the names of all of them.
+
+    Several rows match if a rename was first deployed without `former_names`, which created a second row.
+    """
     if len(matches) == 1:
         return matches[0]
     started = [match for match in matches if match.cursors.exists()]
+    # Prefer a row that has applied events, then one that is not retired, and then one that is not new.
     chosen = min(matches, key=lambda match: (match not in started, match.stage == Stage.RETIRED, match.is_new))
     names = [*projection.names, *(name for match in matches for name in match.names)]
     for duplicate in matches:
         if duplicate is chosen:
             continue
-        # Without names, no build runs it again. One that has run may have letters, so an operator must retire it.
+        # No projection matches a row without names. A duplicate that has run may have dead letters, so it is left for
+        # an operator to retire.
         duplicate.names = []
         stage = Stage.RETIRED if duplicate.is_new else Stage(duplicate.stage)
         catch_up.stop_running(duplicate, stage)
@@ -149,7 +171,11 @@ def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
 
 
 def _prepare(projection: Projection, perspective: Perspective, subscribed: set[str]) -> None:
-    """Record what a catch-up has to do about a new, returned or changed perspective."""
+    """Stop a new, changed or previously retired perspective, and record which events its catch-up must queue.
+
+    `subscribed` has the event types that are already stored. This function adds subscriptions for the projection's
+    other types.
+    """
     was_retired = perspective.stage == Stage.RETIRED
     # After this, no drainer can commit another event, so the cursors show whether any has been applied.
     catch_up.stop_running(perspective, Stage.PREPARING)
@@ -164,6 +190,8 @@ def _prepare(projection: Projection, perspective: Perspective, subscribed: set[s
     for event_type in sorted(registry.with_other_names(projection.event_types).keys() - subscribed):
         subscription = PerspectiveSubscription(perspective_name=perspective.key, event_type=event_type)
         if has_started:
+            # Earlier events of this type would now be applied out of order. So the catch-up only checks whether there
+            # are any, and if so flags the perspective for a rebuild.
             subscription.check_after = get_start_position(projection, perspective)
         else:
             subscription.catch_up_after = perspective.start_position
@@ -172,7 +200,10 @@ def _prepare(projection: Projection, perspective: Perspective, subscribed: set[s
 
 
 def adopt_subscriptions() -> None:
-    """Create the perspectives that a SQL client has subscribed. Earlier events are not replayed."""
+    """Create a `Perspective` row for subscriptions that have none, because a SQL client inserted them directly.
+
+    Such a perspective starts at the time of its first subscription. Earlier events are not applied.
+    """
     unknown = PerspectiveSubscription.objects.exclude(perspective_name__in=Perspective.objects.values("key"))
     for key, subscribed_at in unknown.values_list("perspective_name").annotate(Min("created_at")):
         types = unknown.filter(perspective_name=key).values("event_type")
@@ -182,13 +213,14 @@ def adopt_subscriptions() -> None:
 
 
 def retire(perspective: Perspective, *, event_type: str = "", closed_event_ids: Collection[UUID] = ()) -> None:
-    """Stop queueing events for a perspective, which the caller has locked. Its cursors and read model are kept.
+    """Stop queueing events for a perspective, or for one of its event types. Its cursors and read model are kept.
 
     Args:
-        perspective: The perspective.
-        event_type: Retire only this type. Drainers discard those of its events that are already queued.
-        closed_event_ids: The events whose letters the caller gives up only because of the retirement. Unlike other
-            events that were given up, they are applied if the subscription returns.
+        perspective: The perspective, whose row the caller must have locked.
+        event_type: The only type to retire, or "" to retire the whole perspective. Drainers discard the events of this
+            type that are already queued.
+        closed_event_ids: The dead-lettered events whose letters the caller gives up because of this retirement. Unlike
+            other events that were given up, they can be applied if the subscription is declared again.
     """
     if event_type:
         perspective.subscriptions.filter(event_type=event_type).delete()
@@ -215,10 +247,11 @@ def get_retired_events() -> QuerySet[PerspectiveEvent]:
 
 @transaction.atomic
 def delete_retired_events() -> None:
-    """Delete a batch of `get_retired_events`. They stay in the event store."""
+    """Delete a batch of the queue entries of each retired perspective. The events stay in the event store."""
     for perspective in Perspective.objects.filter(stage=Stage.RETIRED).select_for_update(skip_locked=True):
         batch = get_retired_events().filter(perspective_name=perspective.key).values("pk")[:DELETE_BATCH_SIZE]
         PerspectiveEvent.objects.filter(pk__in=batch).delete()
         if not perspective.queued_events.exists():
+            # The queue is empty, so also delete the rows that schedule its streams, except those for dead letters.
             Arrival.objects.filter(queue=perspective.queue.name, dead_letter_id=None).delete()
             Stream.objects.filter(queue=perspective.queue.name, held_by=None).delete()

@@ -1,4 +1,4 @@
-"""The interface that every transport implements."""
+"""The interface of a transport, which publishes outbox messages to a destination such as a broker."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -16,9 +16,11 @@ class OutgoingMessage:
         envelope_raw: The original payload bytes, if stored. They take precedence over `event_data`.
         envelope_bytes: The size of the payload in bytes.
         metadata: `{"headers": {...}, "stream": "name"}`. Both keys are optional.
-        waited: The time since the message was created or its destination's circuit opened, whichever is later.
+        waited: How long the message has waited for its destination. It counts from the message's creation, or from the
+            opening of the destination's circuit breaker if that is later.
         recovery_token: Set if the message is the recovery of a dead letter. A consumer can confirm it with the token.
-        preloaded: Data that the dead letter store has loaded for its own transport.
+        preloaded: For a recovery, data about the dead letter that was loaded in advance for the transport that sends
+            recoveries. Other transports can ignore it.
     """
 
     message_id: UUID

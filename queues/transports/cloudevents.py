@@ -1,4 +1,7 @@
-"""Serialize outgoing messages in the binary content mode of CloudEvents 1.0."""
+"""Build the headers and body of an outgoing message, following CloudEvents 1.0.
+
+In the standard's binary content mode, the body is the plain payload, and attributes such as the type are headers.
+"""
 
 import json
 from collections.abc import Mapping
@@ -11,7 +14,7 @@ CONTENT_TYPE = "application/json"
 
 
 def get_body(message: OutgoingMessage) -> bytes:
-    """Return the original payload bytes, or the jsonb text of a row that was inserted without them."""
+    """Return the payload's original bytes if they were stored, and otherwise its JSON text from PostgreSQL."""
     return message.event_data.encode() if message.envelope_raw is None else message.envelope_raw
 
 

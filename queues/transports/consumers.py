@@ -1,4 +1,8 @@
-"""Read messages from a broker queue. A message stays on the broker until it is acknowledged."""
+"""Read messages from a queue on RabbitMQ, Redis or Valkey.
+
+`open_consumer` returns the `Consumer` for the broker. A message stays on the broker until it is acknowledged, so a
+crash between fetching and storing it loses nothing.
+"""
 
 import base64
 import json
@@ -35,7 +39,7 @@ _CONFIGURATION_ERRORS = (
 
 
 class Consumer(Protocol):
-    """Reads from one queue."""
+    """The interface for reading batches of messages from one broker queue, and acknowledging them."""
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
         """Return the next batch, oldest first, or an empty list if nothing arrives within `wait` seconds."""
@@ -53,11 +57,17 @@ class Consumer(Protocol):
 
 
 def open_consumer(url: str, queue: str, *, declare: bool = False) -> Consumer:
-    """Start consuming a queue. With `declare`, a missing queue is created and bound to an exchange of its name.
+    """Connect to a broker and return a consumer for one of its queues.
+
+    Args:
+        url: The broker URL.
+        queue: The name of the queue.
+        declare: If the queue does not exist, create it and bind it to an exchange with the same name.
 
     Raises:
         DestinationMissing: The queue does not exist and `declare` is False.
         ConsumerRejected: The credentials, permissions or virtual host are wrong, so retrying cannot help.
+        NotReady: The queue is unavailable for now, for example because its RabbitMQ node is down.
     """
     connection = create_connection(url, heartbeat_seconds=HEARTBEAT_SECONDS)
     driver = connection.transport.driver_type
@@ -66,8 +76,8 @@ def open_consumer(url: str, queue: str, *, declare: bool = False) -> Consumer:
         exists = _queue_exists(connection, queue)
         if not exists and not declare:
             raise DestinationMissing(queue)
-        # AMQP rejects a declaration whose arguments (queue type, TTL) differ from those of the existing queue.
-        # On Redis, declaring an existing list lets us find the queue again after it has been emptied.
+        # Do not declare an existing AMQP queue again: the broker refuses if its arguments (queue type, TTL) differ. On
+        # Redis, always declare. Redis deletes empty lists, and the declaration records that the queue exists.
         if not exists or driver != "amqp":
             Queue(queue, Exchange(queue), routing_key=queue, durable=True).declare(channel=channel)
         consumer_class = RedisConsumer if driver == "redis" else AmqpConsumer
@@ -123,7 +133,7 @@ class AmqpConsumer:
 
     def is_empty(self) -> bool:
         waiting = self._channel.queue_declare(self._queue, passive=True).message_count
-        # Messages that were in transit have reached the buffer before the broker's reply.
+        # Check the buffer last: messages that were in transit arrive there before the broker's reply does.
         return not waiting and not self._buffer
 
     def close(self) -> None:
@@ -181,7 +191,8 @@ class RedisConsumer:
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
         batch = self._peek()
         if not batch and wait > 0:
-            # Moving the last item onto itself blocks until the list has an item, and changes nothing.
+            # Wait for a message without removing it. BLMOVE blocks until the list has an item, and moving that item
+            # from the right end to the right end of the same list changes nothing.
             timeout = min(wait, conf().transport_timeout_seconds / 2)
             self._client.blmove(self._keys[0], self._keys[0], timeout, "RIGHT", "RIGHT")
             batch = self._peek()
@@ -201,6 +212,7 @@ class RedisConsumer:
         disconnect(self._connection)
 
     def _peek(self) -> list[IncomingMessage]:
+        """Return the oldest messages of the first priority list that has any, without removing them."""
         for key in self._keys:
             if items := self._peek_script(keys=[key], args=[tuning.RECEIVE_BATCH, tuning.CLAIM_BYTES]):
                 return [_parse_list_item(key, item) for item in items]

@@ -1,4 +1,8 @@
-"""Convert a message from a broker into an inbox message."""
+"""Convert a message from a broker into an inbox message.
+
+Senders can describe a message with CloudEvents, either in headers such as `ce-type` (binary mode) or in a JSON body
+that wraps the payload (structured mode). Plain AMQP properties are accepted too.
+"""
 
 import json
 from collections.abc import Mapping
@@ -35,7 +39,8 @@ class IncomingMessage:
         message_id: The AMQP `message_id` property.
         message_type: The AMQP `type` property.
         delivery_id: An id that stays the same on redelivery. kombu assigns one on Redis.
-        tag: The value that the consumer needs to acknowledge the message.
+        tag: The value that the consumer needs to acknowledge the message: an AMQP delivery tag, or for Redis the pair
+            (list key, list item).
     """
 
     body: bytes
@@ -80,7 +85,10 @@ class IncomingMessage:
         return value if is_storable_text(value) and len(value) <= MAX_NAME_LENGTH else None
 
     def get_id(self) -> UUID | None:
-        """Return the id used for deduplication, if any. An id that is not a UUID is hashed with its source."""
+        """Return the UUID by which the inbox deduplicates the message, or None if the message has no usable ID.
+
+        If the sender's ID is not a UUID, a UUID is derived from that ID and the CloudEvents `source` attribute.
+        """
         sender_id = self.message_id or self._get_attribute("id")
         if not sender_id:
             return as_uuid(self.delivery_id)
@@ -104,5 +112,6 @@ class IncomingMessage:
         return {excerpt(name, MAX_HEADER_LENGTH): excerpt(value, MAX_HEADER_LENGTH) for name, value in headers}
 
     def _get_attribute(self, name: str) -> Any:
+        """Return a CloudEvents attribute from the headers, under any of the known prefixes, or None."""
         values = (self.headers.get(prefix + name) for prefix in ATTRIBUTE_PREFIXES)
         return next(filter(None, values), None)

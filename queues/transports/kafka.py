@@ -1,7 +1,10 @@
-"""Publish to Kafka, for the outbox and for the recoveries of the Kafka connector.
+"""Publish to Kafka, both for the outbox and for the recoveries of the Kafka connector.
 
-librdkafka reports the same timeout for a broker that is down as for one that stored the record and answered late. So,
-as in `deadletters.common.publisher`, a request for the topic's metadata comes first. If that fails, nothing was sent.
+`KafkaTransport` converts an outbox message to a record, and `Producer` sends the record and waits for confirmation.
+
+Callers need to know whether a failed send may have reached Kafka. But the client library, librdkafka, reports the same
+timeout for a broker that is down as for a broker that stored the record and answered late. So `Producer` first requests
+the topic's metadata. If that request fails, the record has certainly not been sent.
 """
 
 import json
@@ -36,14 +39,15 @@ _DEFAULTS = {
     "socket.keepalive.enable": True,
 }
 _PRODUCER_DEFAULTS = {
-    "linger.ms": 0,  # Each thread waits for its record, so a delay would collect no more of them.
-    "message.max.bytes": 100_000_000,  # The topic's limit decides. Above 100 MiB, a broker closes the connection.
+    "linger.ms": 0,  # Each thread waits for its record's confirmation, so lingering would not fill a batch.
+    "message.max.bytes": 100_000_000,  # Leave the limit to the topic. Above 100 MiB, a broker disconnects.
     "batch.size": 16_384,  # A broker refuses a whole batch for its size, so large records must travel alone.
 }
+# Unlike the defaults above, these properties cannot be overridden by the user's configuration.
 _PRODUCER_GUARANTEES = {
     "acks": "all",
     "enable.idempotence": True,
-    "partitioner": "murmur2_random",  # Java's. The default would send most keys to other partitions.
+    "partitioner": "murmur2_random",  # As in Java clients, so that a key goes to the same partition.
     "delivery.report.only.error": False,
 }
 _TOO_LARGE = (KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE)
@@ -52,7 +56,7 @@ _MISSING_TOPIC = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, K
 Headers = Sequence[tuple[str, str | bytes | None]]
 
 _producers: dict[tuple[int, str], "Producer"] = {}
-"""By process id and configuration. A forked child must neither use nor destroy its parent's clients."""
+"""Producers by (process id, configuration). A forked child must neither use nor destroy its parent's clients."""
 
 
 class TopicUnavailable(QueuesError):
@@ -74,7 +78,11 @@ def describe_topic_error(topic: str, error: KafkaError) -> str:
 
 
 class ConnectionErrors:
-    """A client's `error_cb`. A request only times out, and this callback gets the cause when the client is polled."""
+    """A callback that remembers a Kafka client's latest connection error. Pass it as the client's `error_cb`.
+
+    When the client cannot connect, a request fails with a mere timeout. librdkafka passes the real cause, such as wrong
+    credentials, to this callback when the client is next polled.
+    """
 
     def __init__(self) -> None:
         self.latest: KafkaError | None = None
@@ -84,7 +92,7 @@ class ConnectionErrors:
             self.latest = error
 
     def describe(self, error: KafkaError) -> str:
-        """Explain why a request has failed."""
+        """Return a message for a failed request, based on the latest connection error or else on `error`."""
         cause = self.latest or error
         if cause.code() == KafkaError._AUTHENTICATION:
             return f"Kafka refused the credentials. Check the sasl properties. ({cause.str()})"
@@ -92,7 +100,12 @@ class ConnectionErrors:
 
 
 class Producer:
-    """An idempotent producer that waits until all in-sync replicas have each record. Threads can share it."""
+    """An idempotent Kafka producer that waits until all in-sync replicas have each record. It is thread-safe.
+
+    Attributes:
+        timeout: The seconds to wait for a topic's metadata, and for the confirmation of a record.
+        has_failed: True after a fatal error. `get_producer` then replaces the producer.
+    """
 
     def __init__(self, config: Mapping[str, Any], timeout: float) -> None:
         self.timeout = timeout
@@ -114,7 +127,7 @@ class Producer:
         """
         if time.monotonic() > self._confirmed_at.get(topic, -TOPIC_CHECK_SECONDS) + TOPIC_CHECK_SECONDS:
             self._check_topic(topic)
-        reports: list[KafkaError | None] = []
+        reports: list[KafkaError | None] = []  # The delivery callback appends an error, or None for success.
         try:
             self._client.produce(
                 topic, value, key, headers=list(headers), on_delivery=lambda error, _record: reports.append(error)
@@ -126,7 +139,8 @@ class Producer:
 
         deadline = time.monotonic() + self.timeout + REPORT_SECONDS
         while not reports and time.monotonic() < deadline:
-            with self._poll_lock, suppress(KafkaException):  # A fatal error also ends each waiting record.
+            # A fatal error can be ignored here, because it is also reported to each waiting record's callback.
+            with self._poll_lock, suppress(KafkaException):
                 if not reports:  # Another thread's poll may have served this record's callback.
                     self._client.poll(POLL_SECONDS)
         failure = reports[0] if reports else KafkaError(KafkaError._MSG_TIMED_OUT)
@@ -136,11 +150,12 @@ class Producer:
         self._errors.latest = None
 
     def _check_topic(self, topic: str) -> None:
+        """Request the topic's metadata, and raise an exception if the topic cannot accept records now."""
         try:
             metadata = self._client.list_topics(topic, timeout=self.timeout).topics[topic]
         except KafkaException as error:
             with self._poll_lock, suppress(KafkaException):
-                self._client.poll(0)
+                self._client.poll(0)  # Delivers the cause of the failure to `self._errors`.
             raise NotReady(self._errors.describe(error.args[0])) from error
         if metadata.error:
             raise self._convert_error(topic, metadata.error, default=NotReady)
@@ -148,6 +163,10 @@ class Producer:
             raise NotReady(f'A partition of the topic "{topic}" has no leader.')
 
     def _convert_error(self, topic: str, error: KafkaError, *, default: type[QueuesError]) -> QueuesError:
+        """Return the exception to raise for a Kafka error. An error without a specific exception gets `default`.
+
+        This also makes the next `send` check the topic again, and sets `has_failed` if the error is fatal.
+        """
         self._confirmed_at.pop(topic, None)
         if error.code() == KafkaError._FATAL:
             self.has_failed = True
@@ -183,7 +202,9 @@ def close_all() -> None:
 
 
 class KafkaTransport:
-    """Publishes to an existing topic, in the binary mode of CloudEvents' Kafka binding. The key is the stream.
+    """Publishes outbox messages to an existing Kafka topic.
+
+    The record's value is the payload, its key is the message's stream, and its headers are CloudEvents attributes.
 
     Args:
         servers: The bootstrap servers, separated by commas.

@@ -42,7 +42,10 @@ class KombuTransport:
         self.routing_key = routing_key
 
     def find_route_error(self) -> str:
-        """Return why the options cannot work and how to fix them, or "". The text never quotes the URL."""
+        """Return an error message if the route's options are invalid, or "" if they are valid.
+
+        The message never quotes the URL, which can contain a password.
+        """
         if not self.exchange:
             return "" if self.routing_key is None else 'A routing key needs an exchange. Add "exchange", or remove it.'
         if self.queue:
@@ -74,7 +77,7 @@ class KombuTransport:
 
     def _send_to_exchange(self, message: OutgoingMessage) -> None:
         key = message.message_type if self.routing_key is None else self.routing_key
-        # The errors are raised without their causes, which would be classified as an outage.
+        # Raise `from None`, because the original exception would make the failure be classified as a broker outage.
         try:
             self._send(message, key)
         except NotFound:
@@ -112,7 +115,17 @@ class KombuTransport:
 
 @contextmanager
 def borrow_publisher(key: Hashable, connect: Callable[[], Connection]) -> Iterator["Publisher"]:
-    """Lend an idle publisher with the given key. A new one gets its unopened connection from `connect`."""
+    """Lend a publisher from this process's connection pool for the duration of a `with` block.
+
+    If the block raises an exception, the publisher is closed instead of being returned to the pool.
+
+    Args:
+        key: Identifies the pool, for example by the broker's URL.
+        connect: Returns an unopened connection, for a new publisher if none is idle.
+
+    Raises:
+        NotReady: The broker's URL is invalid, or its client library is not installed.
+    """
     pool = _idle_publishers.setdefault((os.getpid(), key), deque())
     try:
         publisher = pool.pop()

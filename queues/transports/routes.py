@@ -12,15 +12,19 @@ from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import NoRoute, NotReady
 from queues.transports.base import Transport
 
+# Maps a destination prefix to its transport. Such destinations need no entry in ROUTES. Other apps add their prefixes
+# while Django starts.
 RESERVED_PREFIXES: dict[str, Transport] = {}
-"""Transports for destinations that need no route, by prefix. Other apps add to this while Django starts."""
 
 _substitute: ContextVar[Transport | None] = ContextVar("substitute", default=None)
 
 
 @contextmanager
 def diverted_to(substitute: Transport) -> Iterator[None]:
-    """Inside the block, use `substitute` in place of every transport whose messages leave this database."""
+    """Make `get_transport` return `substitute` inside the `with` block, so that no message reaches a broker.
+
+    Atomic transports, which only write to this database, are not replaced.
+    """
     token = _substitute.set(substitute)
     try:
         yield
@@ -32,7 +36,7 @@ def get_transport(destination: str | None) -> Transport:
     """Return the transport for a destination. An exact match wins, followed by the longest matching pattern.
 
     Raises:
-        NoRoute: There is no destination.
+        NoRoute: `destination` is empty or None.
         NotReady: No route matches, or its transport cannot be loaded. The next deploy may change that.
     """
     transport = _resolve_route(destination)
@@ -41,7 +45,7 @@ def get_transport(destination: str | None) -> Transport:
 
 
 def has_route(destination: str) -> bool:
-    """Return True if this build has a route for a destination, or needs none."""
+    """Return True if the ROUTES setting covers a destination, or its prefix is reserved and so needs no route."""
     return destination.startswith((REMOTE_PREFIX, *RESERVED_PREFIXES)) or _find_route(destination) is not None
 
 

@@ -1,4 +1,7 @@
-"""`manage.py queues SUBCOMMAND`: one command name, so that ours cannot collide with a host project's."""
+"""`manage.py queues SUBCOMMAND`: dispatch to the commands in `queues.management.subcommands`.
+
+They share one top-level name, so that names such as `send` cannot collide with the host project's commands.
+"""
 
 from typing import Any
 
@@ -25,7 +28,8 @@ class Command(BaseCommand):
             command().add_arguments(subparsers.add_parser(name, help=command.help, description=command.help))
 
     def execute(self, *args: Any, **options: Any) -> str | None:
-        if options["subcommand"] == "dev":  # It runs the checks after each reload, and outlives their errors.
+        if options["subcommand"] == "dev":
+            # `dev` runs the system checks in its child process, so that it can wait for a fix instead of exiting.
             options["skip_checks"] = True
         return super().execute(*args, **options)
 

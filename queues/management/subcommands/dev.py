@@ -1,4 +1,8 @@
-"""`manage.py queues dev`: do the work of Celery's workers and beat during development, without a broker."""
+"""`manage.py queues dev`: do the work of Celery's workers and beat during development, without a broker.
+
+The command runs as two processes. The parent watches the code, and restarts the child after a change (see
+`queues.management.reloading`). The child drains the queues, and starts periodic jobs from a second thread.
+"""
 
 import logging
 import os
@@ -28,8 +32,9 @@ from queues.workers.connections import connect_for_short_queries
 log = get_logger(__name__)
 
 POLL_SECONDS = 0.5
-"""No wake-up announces a new message, so the queues are polled more often than in production."""
+"""Without a broker, nothing tells the worker about a new message, so it polls more often than in production."""
 TICK_SECONDS = 1
+"""How often to look for periodic jobs that are due."""
 
 
 class Command(BaseCommand):
@@ -43,33 +48,38 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         require_postgresql()
-        if options["parent_socket"] is None:
+        if options["parent_socket"] is None:  # Only the child process is started with this option.
             reloading.Supervisor(self.write_line).run()
         else:
             self.check_project()
             self.run_worker(reloading.connect_to_parent(options["parent_socket"]))
 
     def check_project(self) -> None:
-        """Report errors and missing migrations. Warnings, such as that of a missing broker, would fill every reload."""
+        """Run Django's system checks, and report unapplied migrations.
+
+        The checks print nothing unless there is an error. Warnings, such as the one about a missing broker, would
+        otherwise be repeated on every reload.
+        """
         if any(message.is_serious() and not message.is_silenced() for message in checks.run_checks()):
             self.check()
         with suppress(Error):  # The drainer reports an unavailable database, and waits for it.
             self.check_migrations()
 
     def run_worker(self, stop: threading.Event) -> None:
+        """Drain all queues and run the periodic jobs until `stop` is set."""
         wakeups.disable()
         _print_failures()
         self.write_line("Draining all queues and running the periodic work. Quit with Ctrl-C.")
-        with suppress(Error):  # Without a heartbeat, the periodic work could report that no worker drains the queues.
+        with suppress(Error):  # Without a heartbeat, the periodic jobs could report that no worker drains the queues.
             heartbeat.beat(SOURCES)
         ticker = runner.start_thread(partial(_tick_until_stopped, stop))
         try:
             drain_until_stopped(SOURCES, stop, poll_seconds=min(POLL_SECONDS, conf().poll_interval_seconds))
         except Exception:
             log.exception("drain_failed")
-            sys.exit(os.EX_SOFTWARE)
+            sys.exit(os.EX_SOFTWARE)  # Tells the parent not to restart this process until a file changes.
         finally:
-            # Interrupted work would have to wait for its lease to expire.
+            # Let running periodic jobs finish. An interrupted job could not run again until its lease had expired.
             stop.set()
             patience = runner.get_patience()
             wait([ticker], timeout=patience)
@@ -91,7 +101,10 @@ def _print_failures() -> None:
 
 
 def _tick_until_stopped(stop: threading.Event) -> None:
-    """Take the place of beat, and of the worker that would receive its ticks."""
+    """Start the periodic jobs that are due, every `TICK_SECONDS`, until `stop` is set.
+
+    In production, Celery beat triggers this work by sending a task, the *tick*, to a worker.
+    """
     while not stop.is_set():
         try:
             with connect_for_short_queries():

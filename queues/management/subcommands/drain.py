@@ -24,7 +24,8 @@ log = get_logger(__name__)
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 MAX_RECONNECT_SECONDS = 5
-"""Well below a lease, so that after an outage the drainer is back before others take over its messages."""
+"""The longest wait between attempts to reach the database. It is much shorter than a lease, so that after an outage
+this drainer reconnects before other drainers take over its messages."""
 
 
 class Command(BaseCommand):
@@ -43,6 +44,7 @@ class Command(BaseCommand):
 
         def request_stop(*_: object) -> None:
             stop.set()
+            # Restore the default action, so that a second signal ends the process at once.
             for number in STOP_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
 
@@ -69,9 +71,16 @@ class Command(BaseCommand):
 def drain_until_stopped(
     sources: Sequence[str], stop: threading.Event, *, poll_seconds: float, until_empty: bool = False
 ) -> dict[str, Counter[OutcomeKind]]:
-    """Drain the sources every `poll_seconds`, waiting out database outages. Return the outcomes by source.
+    """Process due messages until `stop` is set. After a database error, wait and try again.
 
-    With `until_empty`, return after the first drain, and raise any database error.
+    Args:
+        sources: The tables to drain: those of the inbox, the outbox or the perspectives.
+        stop: Set this event to return once the running handlers have finished.
+        poll_seconds: How long to wait when no message is due.
+        until_empty: Return as soon as no message is due, and raise database errors instead of retrying.
+
+    Returns:
+        For each source, the number of messages with each outcome.
     """
     counts: dict[str, Counter[OutcomeKind]] = {source: Counter() for source in sources}
     is_prepared = False

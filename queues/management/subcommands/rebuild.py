@@ -1,4 +1,11 @@
-"""`manage.py queues rebuild PERSPECTIVE`: apply the stored events to a perspective again."""
+"""`manage.py queues rebuild PERSPECTIVE`: apply the stored events to a perspective again.
+
+A whole rebuild empties the read model, and queues all of its events again as a *catch-up*. The command then applies
+those events alongside any running workers, and shows a progress bar. If the command is interrupted, the workers finish
+the catch-up. With `--stream`, each named stream is instead rebuilt in one transaction.
+
+The database work is in `queues.perspectives.rebuild` and `queues.perspectives.catch_up`.
+"""
 
 import time
 import traceback
@@ -57,6 +64,7 @@ class Command(BaseCommand):
             raise CommandError(mask_text(str(error))) from error
 
     def _choose_and_rebuild(self) -> None:
+        """Rebuild the streams named by `--stream`, or else start or resume a rebuild of the whole perspective."""
         projection = self.projection
         perspective = self._wait_until_running()
         rebuild.check_build(projection, perspective)
@@ -79,6 +87,7 @@ class Command(BaseCommand):
             raise CommandError(f"The read model was not emptied, and is unchanged: {_describe(error)}") from error
 
     def _should_resume(self, perspective: Perspective) -> bool:
+        """Return True to continue an unfinished rebuild, or False to empty the read model and start over."""
         is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
         if self.options["resume"] and not is_unfinished:
             raise CommandError("There is no unfinished rebuild to resume.")
@@ -91,10 +100,16 @@ class Command(BaseCommand):
         return False
 
     def _wait_until_running(self) -> Perspective:
+        """Queue the events that the perspective lacks, and return the perspective once its stage is RUNNING.
+
+        Raises:
+            CommandError: The perspective may be an undeclared rename, or it made no progress for `PATIENCE_SECONDS`.
+        """
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             if catch_up.advance(self.key):
-                # A drainer does this after each step too. A backlog of arrivals would slow the polls of every queue.
+                # Queueing events leaves `Arrival` rows, and a backlog of those would slow the polls of every queue.
+                # Process them after each step, as a drainer does.
                 claims.admit_streams(Queue(PERSPECTIVES, self.key))
                 deadline = time.monotonic() + PATIENCE_SECONDS
                 continue
@@ -111,7 +126,11 @@ class Command(BaseCommand):
             time.sleep(POLL_SECONDS)
 
     def _catch_up(self) -> None:
-        """Apply the events of a catch-up, beside any workers. Raise CommandError unless all of them are applied."""
+        """Apply the queued events of the rebuild, alongside any workers, and show a progress bar.
+
+        Raises:
+            CommandError: A dead letter blocks the perspective, or no event was applied for `PATIENCE_SECONDS`.
+        """
         perspective = self._wait_until_running()
         total = remaining = perspective.catch_up_events.count()
         blocks = perspective.catch_up_blocks

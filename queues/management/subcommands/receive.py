@@ -1,4 +1,4 @@
-"""The `manage.py queues receive` subcommand."""
+"""`manage.py queues receive`: move messages from a broker's queue to the inbox."""
 
 import signal
 import threading

@@ -1,4 +1,4 @@
-"""`manage.py queues stats [--json]`: print counters and message counts for each source."""
+"""`manage.py queues stats [--json]`: print counters and message counts for the inbox, outbox and perspectives."""
 
 import json
 from argparse import ArgumentParser
