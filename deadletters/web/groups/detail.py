@@ -56,7 +56,9 @@ MAX_RUNS = 5
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Show a group. A merged ID redirects to the combined group."""
     group = _get_group_or_404(group_id)
-    return _render_page(request, group) if group.pk == group_id else _redirect(request, group)
+    if group.pk != group_id:
+        return _redirect_to_group(request, group)
+    return _render_page(request, group)
 
 
 @require_permission(permissions.VIEW)
@@ -64,7 +66,9 @@ def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
 @allow_params()
 def by_fingerprint(_request: HttpRequest, fingerprint: str) -> HttpResponse:
     """Redirect to the group that has a fingerprint."""
-    group = lookup.get_by_fingerprint(fingerprint.lower()) if "\x00" not in fingerprint else None
+    if "\x00" in fingerprint:  # PostgreSQL rejects text that contains a NUL character.
+        raise Http404
+    group = lookup.get_by_fingerprint(fingerprint.lower())
     if group is None:
         raise Http404
     return redirect(group)
@@ -94,7 +98,7 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
             form.add_service_error(error)
         else:
             _report_result(request, form, is_changed=is_changed)
-            return _redirect(request, group)
+            return _redirect_to_group(request, group)
     return _render_page(request, group, form, status=form.status_code)
 
 
@@ -129,10 +133,10 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if errors:
         return _render_page(request, group, status=status, **errors)
     messages.success(request, _("Note added."))
-    return _redirect(request, group)
+    return _redirect_to_group(request, group)
 
 
-def _redirect(request: HttpRequest, group: FailureGroup) -> HttpResponse:
+def _redirect_to_group(request: HttpRequest, group: FailureGroup) -> HttpResponse:
     return redirect(add_source(group.get_absolute_url(), get_source_filter(request)))
 
 
@@ -153,13 +157,14 @@ def _get_header_context(
     forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
     if "release" in forms and not _may_release(request, group):
         del forms["release"]
-    decisions = (
-        (_("Held only for"), group.is_held and group.held_sources),
-        (_("Muted only for"), is_muted and group.muted_sources),
-    )
+    limited_decisions: list[tuple[str, list[str]]] = []
+    if group.is_held and group.held_sources:
+        limited_decisions.append((_("Held only for"), group.held_sources))
+    if is_muted and group.muted_sources:
+        limited_decisions.append((_("Muted only for"), group.muted_sources))
     filters = LetterFilter(group=str(group.pk), source=source_filter.source)
     return {
-        **_get_figures_context(request, row, filters, now),
+        **_get_activity_context(request, row, filters, now),
         "group": described(group),
         "row": row,
         "holders": lookup.get_groups_by_id(group.held_with).values(),
@@ -173,7 +178,7 @@ def _get_header_context(
         "has_alert_channels": bool(conf().alert_channels),
         "changeable_sources": get_allowed_sources(request.user, permissions.CHANGE_POLICY, permissions.RECOVER),
         "addable_sources": get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER),
-        "limited_decisions": [(label, sources) for label, sources in decisions if sources],
+        "limited_decisions": limited_decisions,
     }
 
 
@@ -195,8 +200,8 @@ def _build_action_forms(
     if not allowed.covers(row.all_sources.sources):
         if not allowed:
             return {}
-        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
-        return {form.name: form for form in endings if ends_own_decision(request.user, group, form.get_changes())}
+        undo_forms = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
+        return {form.name: form for form in undo_forms if ends_own_decision(request.user, group, form.get_changes())}
 
     names = _list_actions(group, row, is_muted=is_muted)
     forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
@@ -210,17 +215,21 @@ def _build_action_forms(
 def _list_actions(group: FailureGroup, row: group_rows.GroupRow, *, is_muted: bool) -> list[str]:
     """Return the names of the actions that apply to a group in its current state."""
     names = ["assign", "links", "unmerge", "reopen" if group.is_closed else "resolve"]
-    for is_active, covered, start, end in (
+    for is_active, covered_sources, action, undo_action in (
         (is_muted, group.muted_sources, "mute", "unmute"),
         (group.is_held, group.held_sources, "hold", "release"),
     ):
-        names.append(end if is_active else start)
-        if is_active and covered is not None and row.all_sources.by_source.keys() - covered:
-            names.append(start)  # Extends the decision to the other sources.
+        if not is_active:
+            names.append(action)
+            continue
+        names.append(undo_action)
+        # `covered_sources` is None if the mute or hold applies to every source.
+        if covered_sources is not None and row.all_sources.by_source.keys() - covered_sources:
+            names.append(action)  # Repeating the action extends the mute or hold to the other sources.
     return names
 
 
-def _get_figures_context(
+def _get_activity_context(
     request: HttpRequest, row: group_rows.GroupRow, filters: LetterFilter, now: datetime
 ) -> dict[str, Any]:
     trend = trends.get_group_trend(row.group, request.GET.get("trend", ""), now=now, source=row.source)
@@ -265,10 +274,14 @@ def _render_page(
     **extra_context: Any,
 ) -> HttpResponse:
     header = _get_header_context(request, group, rejected_form)
-    source, newest = header["filters"].source_table, header["newest"]
-    sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
+    source = header["filters"].source_table
+    newest = header["newest"]
+    sample_id = group.sample_letter_id
+    if source:  # The group's own sample letter may come from another source.
+        sample_id = next((letter.pk for letter in newest.letters), None)
     sample = lookup.get_sample_letter(sample_id)
-    group_url = (conf().base_url or request.build_absolute_uri("/")).rstrip("/") + group.get_absolute_url()
+    base_url = conf().base_url or request.build_absolute_uri("/")
+    group_url = base_url.rstrip("/") + group.get_absolute_url()
     all_ids = lookup.list_ids(group)
     context = {
         **header,

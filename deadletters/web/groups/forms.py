@@ -52,18 +52,20 @@ _FIELD_LABELS = {
 
 def describe_triage(group: FailureGroup) -> dict[str, str]:
     """Return the triage fields of a group as masked text, by label."""
-    values = {name: getattr(group, name) for name in _FIELD_LABELS} | {
-        "state": group.get_state_display(),
-        "is_held": group.is_held and _("Yes"),
-        "muted_until": group.muted_until and dates.format_with_utc(group.muted_until, timezone.get_current_timezone()),
-    }
+    values = {name: getattr(group, name) for name in _FIELD_LABELS}
+    values["state"] = group.get_state_display()
+    values["is_held"] = _("Yes") if group.is_held else ""
+    if group.muted_until:
+        values["muted_until"] = dates.format_with_utc(group.muted_until, timezone.get_current_timezone())
     return {str(_FIELD_LABELS[name]): mask_text(str(value or "")) for name, value in values.items()}
 
 
 def describe_group(group: FailureGroup) -> str:
     """Return a group's title and sample message, masked, for use in a list of choices."""
-    title, message = group_title(group), mask_text(described(group).sample_message)
-    return Truncator(message if message.startswith(title) else f"{title}: {message}".removesuffix(": ")).chars(160)
+    title = group_title(group)
+    message = mask_text(described(group).sample_message)
+    description = message if message.startswith(title) else f"{title}: {message}".removesuffix(": ")
+    return Truncator(description).chars(160)
 
 
 class GroupActionForm(VersionedActionForm):
@@ -71,7 +73,7 @@ class GroupActionForm(VersionedActionForm):
 
     name: ClassVar[str]
     success_message: ClassVar[Any]
-    values: ClassVar[Mapping[str, object]]
+    fixed_changes: ClassVar[Mapping[str, object]]
     """The changes of an action without input."""
 
     action = forms.CharField(widget=forms.HiddenInput)
@@ -80,12 +82,13 @@ class GroupActionForm(VersionedActionForm):
     def __init__(self, data: Any = None, *, group: FailureGroup, user: Any) -> None:
         initial = {"action": self.name, "row_version": group.row_version, "seen": describe_triage(group)}
         super().__init__(data, initial=initial)
-        self.group, self.user = group, user
+        self.group = group
+        self.user = user
         self.cancellation = Cancellation()
 
     def get_changes(self) -> Mapping[str, object]:
         """Return the new values of the group's fields."""
-        return self.values
+        return self.fixed_changes
 
     def save(self) -> bool:
         """Apply the action, and return False if it changed nothing. Raises the errors of the service."""
@@ -137,27 +140,27 @@ class MuteForm(GroupActionForm):
     muted_until = GroupTriageForm.copy_field("muted_until", label=_("Date"))
 
     def clean(self) -> None:
-        condition = self.cleaned_data.get("condition")
-        if condition in self.fields and condition not in self.errors and not self.cleaned_data[condition]:
-            self.add_error(condition, self.fields[condition].error_messages["required"])
+        needs_date = self.cleaned_data.get("condition") == "muted_until"
+        if needs_date and "muted_until" not in self.errors and not self.cleaned_data["muted_until"]:
+            self.add_error("muted_until", self.fields["muted_until"].error_messages["required"])
 
     def get_changes(self) -> Mapping[str, object]:
         condition = self.cleaned_data["condition"]
         if condition in MUTE_DURATIONS:
             return {"muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS[condition]}
-        return {condition: self.cleaned_data[condition]}
+        return {"muted_until": self.cleaned_data["muted_until"]}
 
 
 class UnmuteForm(GroupActionForm):
     name = "unmute"
     success_message = _("Group unmuted.")
-    values = {"muted_until": None}
+    fixed_changes = {"muted_until": None}
 
 
 class HoldForm(GroupActionForm):
     name = "hold"
     success_message = _("Group held. Its letters follow within seconds.")
-    values = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
+    fixed_changes = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
 
     reason = ReasonField()
 
@@ -165,7 +168,7 @@ class HoldForm(GroupActionForm):
 class ReleaseForm(GroupActionForm):
     name = "release"
     success_message = _("Group released. Its letters follow within seconds.")
-    values = {"operator_disposition": Disposition.NONE.value}
+    fixed_changes = {"operator_disposition": Disposition.NONE.value}
 
 
 class ResolveForm(GroupActionForm):
@@ -183,20 +186,22 @@ class ResolveForm(GroupActionForm):
 
     def get_changes(self) -> Mapping[str, object]:
         build = self.cleaned_data["fixed_in_generation"]
-        return {"state": (GroupState.FIXED if build else GroupState.RESOLVED).value, "fixed_in_generation": build}
+        state = GroupState.FIXED if build else GroupState.RESOLVED
+        return {"state": state.value, "fixed_in_generation": build}
 
     def reject_as_stale(self, group: FailureGroup) -> None:
         super().reject_as_stale(group)
-        seen, current = self.cleaned_data.get("open_count"), services.count_open(group)
-        if seen != current:
-            self.changes = [*self.changes, FieldChange(str(_("Open letters")), seen, current)]
-            self.data = {**dict(self.data.items()), "open_count": str(current)}
+        seen_count = self.cleaned_data.get("open_count")
+        current_count = services.count_open(group)
+        if seen_count != current_count:
+            self.changes = [*self.changes, FieldChange(str(_("Open letters")), seen_count, current_count)]
+            self.data = {**dict(self.data.items()), "open_count": str(current_count)}
 
 
 class ReopenForm(GroupActionForm):
     name = "reopen"
     success_message = _("Group reopened.")
-    values = {"state": GroupState.ONGOING.value, "fixed_in_generation": None}
+    fixed_changes = {"state": GroupState.ONGOING.value, "fixed_in_generation": None}
 
 
 class LinksForm(GroupActionForm):
@@ -275,7 +280,7 @@ class BulkTriageForm(ActionForm):
         changes: dict[str, Mapping[str, object]] = {
             "assign": {"owner": user.get_username()},
             "mute": {"muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS["1h"]},
-            "hold": HoldForm.values,
+            "hold": HoldForm.fixed_changes,
             "resolve": {"state": GroupState.RESOLVED.value, "fixed_in_generation": None},
         }
         return changes[self.cleaned_data["action"]]

@@ -71,41 +71,46 @@ def group_list(request: HttpRequest) -> HttpResponse:
         page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
         context["page"] = replace(page, rows=group_rows.add_shares(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
-    return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
+    page_url = f"{request.path}?{query}" if query else request.path
+    return push_url(render(request, template, context), page_url)
 
 
-def _check_ids(value: str) -> str:
+def _check_ids_param(value: str) -> str:
     """Accept the concatenated hexadecimal IDs of at most one page of groups."""
-    rest, count = _HEX_ID.subn("", value)
-    return _("must be the IDs of the groups on one page") if rest or count > max(SIZES) else ""
+    leftover_text, id_count = _HEX_ID.subn("", value)
+    if leftover_text or id_count > max(SIZES):
+        return _("must be the IDs of the groups on one page")
+    return ""
 
 
-def _get_ids(request: HttpRequest) -> list[UUID]:
+def _get_requested_ids(request: HttpRequest) -> list[UUID]:
     return [UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))]
 
 
-def _count_new(request: HttpRequest) -> int:
-    since, source = request.GET.get("since"), get_source_filter(request).source_table
+def _count_new_groups(request: HttpRequest) -> int:
+    since = request.GET.get("since")
+    source = get_source_filter(request).source_table
     return lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(ids=_check_ids, since=check_timestamp, source=check_source_param)
-@skip_unchanged(lambda request: (get_groups_state(_get_ids(request)), _count_new(request)))
+@allow_params(ids=_check_ids_param, since=check_timestamp, source=check_source_param)
+@skip_unchanged(lambda request: (get_groups_state(_get_requested_ids(request)), _count_new_groups(request)))
 def refresh_rows(request: HttpRequest) -> HttpResponse:
     """Return the current rows of a page in their old order, and the number of groups that appeared after `since`."""
     if not wants_fragment(request):
         return redirect("deadletters:group_list")
     now = timezone.now()
-    groups = lookup.get_groups_with_notes(_get_ids(request))
-    filters, previous_visit = get_source_filter(request), visits.get_previous_visit(request.session)
+    groups = lookup.get_groups_with_notes(_get_requested_ids(request))
+    filters = get_source_filter(request)
+    previous_visit = visits.get_previous_visit(request.session)
     source = filters.source_table
     rows = group_rows.build_rows(groups, now=now, previous_visit=previous_visit, source=source)
     context = {
         "source": filters.source,
         "rows": group_rows.add_shares(rows, now=now, source=source),
-        "new_count": _count_new(request),
+        "new_count": _count_new_groups(request),
         "cap": NEW_GROUPS_CAP,
         "now": now,
     }
@@ -121,12 +126,14 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
     if not form.is_valid():
         message = " ".join(error for errors in form.errors.values() for error in map(str, errors))
         return _reject(request, message, HTTPStatus.UNPROCESSABLE_ENTITY, back_url=back_url)
-    selection, action = form.cleaned_data["groups"], form.cleaned_data["action"]
-    if action == "merge":
+    selection = form.cleaned_data["groups"]
+    if form.cleaned_data["action"] == "merge":
         query = urlencode({"ids": "".join(seen.id.hex for seen in selection)})
         return redirect(f"{reverse('deadletters:group_merge')}?{query}")
 
-    changes, changed, stale_ids = form.get_changes(request.user), 0, []
+    changes = form.get_changes(request.user)
+    changed_count = 0
+    stale_ids: list[UUID] = []
     cancellation = Cancellation()
     with transaction.atomic():
         regrouping.lock_grouping()
@@ -145,30 +152,31 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
             except (StaleChange, FailureGroup.DoesNotExist):
                 stale_ids.append(seen.id)
             else:
-                changed += bool(result)
+                if result:
+                    changed_count += 1
                 cancellation |= result.cancellation
         transaction.set_rollback(bool(stale_ids))
     if stale_ids:
         return _reject_stale(request, stale_ids, back_url)
-    message = ngettext("%(count)s group updated.", "%(count)s groups updated.", changed)
-    messages.success(request, message % {"count": changed})
+    message = ngettext("%(count)s group updated.", "%(count)s groups updated.", changed_count)
+    messages.success(request, message % {"count": changed_count})
     report_cancellation(request, cancellation)
     return redirect(back_url)
 
 
 @require_permission(permissions.TRIAGE)
 @require_http_methods(["GET", "HEAD", "POST"])
-@allow_params(ids=_check_ids)
+@allow_params(ids=_check_ids_param)
 def merge(request: HttpRequest) -> HttpResponse:
     """Ask which of the groups in `ids` to keep, then merge the others into it."""
-    group_ids = _get_ids(request)
+    group_ids = _get_requested_ids(request)
     groups = list(FailureGroup.objects.filter(pk__in=group_ids).order_by("-letters", "pk"))
     services.authorize_groups(request.user, permissions.TRIAGE, [group.pk for group in groups])
     form = MergeForm(request.POST if request.method == "POST" else None, groups=groups)
     is_valid = form.is_valid()
     selection = form.cleaned_data.get("groups", []) if form.is_bound else []
     try:
-        if _find_stale(selection):
+        if _find_stale_ids(selection):
             raise StaleChange
         if is_valid:
             target = merging.merge_groups(
@@ -181,13 +189,13 @@ def merge(request: HttpRequest) -> HttpResponse:
             messages.success(request, _("Groups merged. Use Unmerge to separate them again."))
             return redirect(target)
     except (StaleChange, FailureGroup.DoesNotExist):
-        return _reject_stale(request, _find_stale(selection), request.get_full_path())
+        return _reject_stale(request, _find_stale_ids(selection), request.get_full_path())
     except ValidationError as error:
         form.add_service_error(error)
     return render(request, "deadletters/groups/merge.html", {"form": form, "groups": groups}, status=form.status_code)
 
 
-def _find_stale(selection: list[SeenGroup]) -> list[UUID]:
+def _find_stale_ids(selection: list[SeenGroup]) -> list[UUID]:
     """Return the groups that were changed or merged."""
     groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection])
     versions = dict(groups.values_list("pk", "row_version"))

@@ -42,13 +42,13 @@ def confirm(request: HttpRequest, source: str) -> HttpResponse:
         preview = bulk.prepare(source=SOURCES[source], action=data["action"], scope=scope, user=request.user)
     except ValidationError as error:
         return invalid_request(request, error_message(error))
-    selection, effects = preview.selection, preview.effects
+    selection = preview.selection
     context = {
         **_get_context(selection),
         "form": FORMS[selection.action](initial={"selection": selection.sign()}),
         "preview": preview,
         "selected": get_messages(selection.source, preview.messages.ids),
-        "released": get_messages(selection.source, effects.released.ids),
+        "released": get_messages(selection.source, preview.effects.released.ids),
         "cancel_url": f"{reverse('deadletters:message_list', args=[source])}?{filters.query()}",
     }
     return render(request, "deadletters/queues/bulk_confirm.html", context)
@@ -80,7 +80,8 @@ def apply(request: HttpRequest) -> HttpResponse:
 
 
 def _get_context(selection: bulk.Selection) -> dict[str, Any]:
-    count, source = selection.total, SHORT_NAMES[selection.source]
+    count = selection.total
+    source = SHORT_NAMES[selection.source]
     if selection.action == bulk.DEAD_LETTER:
         title = ngettext("Dead-letter %(count)s message", "Dead-letter %(count)s messages", count)
     else:
@@ -95,7 +96,7 @@ def _get_context(selection: bulk.Selection) -> dict[str, Any]:
 
 
 def _describe_result(selection: bulk.Selection) -> str:
-    changed, running, gone = selection.changed, selection.running, selection.gone
+    changed = selection.changed
     if selection.action == bulk.DEAD_LETTER:
         summary = ngettext("Dead-lettered %(count)s message.", "Dead-lettered %(count)s messages.", changed)
     else:
@@ -114,17 +115,18 @@ def _describe_result(selection: bulk.Selection) -> str:
     if selection.stopped:
         stopped = _("Skipped %(count)s that an operator had stopped in the meantime.")
         sentences.append(stopped % {"count": f"{selection.stopped:,}"})
-    if running:
-        sentences.append(_("Skipped %(count)s that a worker had claimed.") % {"count": f"{running:,}"})
-    if gone:
-        sentences.append(_("Skipped %(count)s that had left the queue.") % {"count": f"{gone:,}"})
+    if selection.running:
+        sentences.append(_("Skipped %(count)s that a worker had claimed.") % {"count": f"{selection.running:,}"})
+    if selection.gone:
+        sentences.append(_("Skipped %(count)s that had left the queue.") % {"count": f"{selection.gone:,}"})
     return " ".join(sentences)
 
 
 def _get_result_url(selection: bulk.Selection) -> str:
     """Return the list of the new letters, from which a mistake can be recovered, or else the queue."""
     source = SHORT_NAMES[selection.source]
-    if selection.action != bulk.DEAD_LETTER or not (selection.changed or selection.held):
+    has_letters = selection.action == bulk.DEAD_LETTER and (selection.changed or selection.held)
+    if not has_letters:
         return reverse("deadletters:message_list", args=[source])
     cause = "" if selection.held else "operator"  # A message that failed by itself keeps its own cause.
     return get_list_url(LetterFilter(status="held", cause=cause, source=source, since=selection.selected_at))

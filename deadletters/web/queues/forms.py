@@ -51,17 +51,23 @@ class PauseForm(ActionForm):
         """Offer only the scopes that the user may pause. The service decides about a destination by its name."""
         field: Any = self.fields["scope"]
         queues = {Source.OUTBOX, *list_shown_queues()}  # Recoveries can be paused in the outbox.
-        field.choices = [
-            (value, label)
-            for value, (source, kind, label) in PAUSE_SCOPES.items()
-            if source in queues
-            and (allowed if kind == PauseKind.DESTINATION else allowed.covers(get_affected_sources(source, "")))
-        ]
+        choices = []
+        for value, (source, kind, label) in PAUSE_SCOPES.items():
+            if source not in queues:
+                continue
+            if kind == PauseKind.DESTINATION:
+                may_pause = bool(allowed)
+            else:
+                may_pause = allowed.covers(get_affected_sources(source, ""))
+            if may_pause:
+                choices.append((value, label))
+        field.choices = choices
 
     def clean(self) -> None:
-        if not {"scope", "value"} <= self.cleaned_data.keys():
+        if "scope" not in self.cleaned_data or "value" not in self.cleaned_data:
             return
-        is_whole_source = PAUSE_SCOPES[self.cleaned_data["scope"]][1] == PauseKind.SOURCE
+        _source, kind, _label = PAUSE_SCOPES[self.cleaned_data["scope"]]
+        is_whole_source = kind == PauseKind.SOURCE
         if is_whole_source and self.cleaned_data["value"]:
             self.add_error("value", _("Leave the name blank to pause a whole queue."))
         elif not is_whole_source and not self.cleaned_data["value"]:

@@ -23,13 +23,20 @@ from queues.perspectives.missing import find_missing_everywhere
 @allow_params()
 def retire(request: HttpRequest) -> HttpResponse:
     """Say what retiring each missing subscription does, or retire one. Answers 409 if it is no longer missing."""
-    missing = {get_digest(get_sort_salt(), each.key, each.type): each for each in find_missing_everywhere()}
+    missing = {
+        get_digest(get_sort_salt(), subscription.key, subscription.type): subscription
+        for subscription in find_missing_everywhere()
+    }
     forms = {digest: RetireForm(initial={"digest": digest}, auto_id=f"retire_{digest}_%s") for digest in missing}
-    conflict, status = "", HTTPStatus.OK
-    if (submitted := request.POST.get("digest", "")) in missing:
-        form = forms[submitted] = RetireForm(request.POST)
+    conflict = ""
+    status = HTTPStatus.OK
+    submitted_digest = request.POST.get("digest", "")
+    if submitted_digest in missing:
+        form = RetireForm(request.POST)
+        forms[submitted_digest] = form
         if form.is_valid():
-            chosen, reason = missing[submitted], form.cleaned_data["reason"]
+            chosen = missing[submitted_digest]
+            reason = form.cleaned_data["reason"]
             try:
                 subscriptions.retire_subscription(key=chosen.key, type=chosen.type, user=request.user, reason=reason)
             except ValidationError as error:
@@ -39,14 +46,15 @@ def retire(request: HttpRequest) -> HttpResponse:
                 return redirect("deadletters:queue_overview")
         status = form.status_code
     elif request.method == "POST":
-        conflict, status = _("That subscription is no longer missing. Nothing was changed."), HTTPStatus.CONFLICT
+        conflict = _("That subscription is no longer missing. Nothing was changed.")
+        status = HTTPStatus.CONFLICT
     rows = [
         {
-            "subscription": each,
-            "effects": subscriptions.describe_effects(each),
-            "sources": subscriptions.get_affected_sources(each.key),
+            "subscription": subscription,
+            "effects": subscriptions.describe_effects(subscription),
+            "sources": subscriptions.get_affected_sources(subscription.key),
             "form": forms[digest],
         }
-        for digest, each in missing.items()
+        for digest, subscription in missing.items()
     ]
     return render(request, "deadletters/queues/retire.html", {"rows": rows, "conflict": conflict}, status=status)

@@ -94,18 +94,18 @@ def _render_overview(
     active_pauses = load_section("pauses", partial(pause_queries.summarize, now))
     cards = []
     for source in list_shown_queues():
-        section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
+        depth_section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
         total = totals.value[source] if totals.value else None
         source_pauses = active_pauses.value.by_source.get(source, ()) if active_pauses.value else ()
         cards.append(
             {
                 "source": source,
                 "affected_sources": pauses.get_affected_sources(source, ""),
-                "depth": section,
+                "depth": depth_section,
                 "lanes": load_section(f"lanes of {source}", partial(lanes.list_lanes, source, depth=total, now=now)),
-                "total": section.value.total(total) if section.value else total,
+                "total": depth_section.value.total(total) if depth_section.value else total,
                 "pauses": source_pauses,
-                "is_paused_by_user": any(each.paused_by == request.user.get_username() for each in source_pauses),
+                "is_paused_by_user": any(row.paused_by == request.user.get_username() for row in source_pauses),
             }
         )
     all_workers = load_section("workers", workers.get_workers)
@@ -114,12 +114,12 @@ def _render_overview(
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     form.limit_scopes(allowed)
     summary = load_section("perspectives", partial(perspectives.summarize, now))
-    missing = summary.value.missing if summary.value else ()
+    missing_subscriptions = summary.value.missing if summary.value else ()
     context = {
         "cards": cards,
         "totals": totals,
         "perspectives": summary,
-        "can_retire": any(allowed.covers(subscriptions.get_affected_sources(each.key)) for each in missing),
+        "can_retire": any(allowed.covers(subscriptions.get_affected_sources(row.key)) for row in missing_subscriptions),
         "pauses": active_pauses,
         "workers": all_workers,
         "has_live_worker": any(worker.is_alive for worker in all_workers.value or ()),
@@ -150,11 +150,14 @@ def unblock_stream(request: HttpRequest) -> HttpResponse:
     if not form.is_valid():
         return invalid_request(request, _("The stream or letter ID is invalid. Nothing was changed."))
     data = form.cleaned_data
-    if not data["confirmed"] and (released := find_released_messages(stream=StreamKey(data["queue"], data["stream"]))):
-        return render(request, "deadletters/queues/unblock.html", {"form": form, "released": released})
-    if not services.unblock_stream(
+    if not data["confirmed"]:
+        released = find_released_messages(stream=StreamKey(data["queue"], data["stream"]))
+        if released:
+            return render(request, "deadletters/queues/unblock.html", {"form": form, "released": released})
+    is_unblocked = services.unblock_stream(
         queue=data["queue"], stream_id=data["stream"], held_by=data["letter"], user=request.user, reason=data["reason"]
-    ):
+    )
+    if not is_unblocked:
         return _render_streams(request, conflict=_("That letter no longer blocks the stream. Nothing was changed."))
     messages.success(request, _("Unblocked the stream."))
     return redirect("deadletters:blocked_stream_list")

@@ -159,7 +159,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
     def get_plan(self) -> Plan:
         """Return the plan of a valid form. Raises `ValidationError` for a value that `Plan` rejects."""
-        overrides = {name: value for name in self.ADVANCED if (value := self.cleaned_data[name]) is not None}
+        overrides = {name: self.cleaned_data[name] for name in self.ADVANCED if self.cleaned_data[name] is not None}
         for name in ("rate", "stop_failures"):
             if overrides.get(name) == 0:
                 overrides[name] = None
@@ -169,11 +169,11 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
         overrides["duplicates"] = self.cleaned_data["duplicates"] or Duplicates.SEQUENTIAL.value
         preset = PRESETS[self.cleaned_data["preset"] or "standard"]
-        choices = {
+        checkboxes = {
             name: self.cleaned_data[name]
             for name in ("ignore_eta", "include_held", "skip_warned", "skip_noted", "by_name", "by_position")
         }
-        return replace(preset, **choices, **overrides)
+        return replace(preset, **checkboxes, **overrides)
 
 
 class RunActionForm(forms.Form):
