@@ -32,7 +32,9 @@ def build_retry_groups(
     """Scan `limit` groups in id order. Return those that need a build retry, and the next `after` (None at the end)."""
     sql = "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s, %s, %s)"
     rows = fetch_all(sql, [build, source, conf().deploy_retry_days, after or UUID(int=0), limit])
-    return [group_id for group_id, is_due in rows if is_due], (rows[-1].group_id if len(rows) == limit else None)
+    due_group_ids = [group_id for group_id, is_due in rows if is_due]
+    next_after = rows[-1].group_id if len(rows) == limit else None
+    return due_group_ids, next_after
 
 
 def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUID, int]:
@@ -69,7 +71,8 @@ def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
     def get_retry(policy: RecoveryPolicy) -> DeployRetry:
         if not policy.retries_after_deploy:
             return DeployRetry.OFF
-        build = builds.get("" if policy.source in SOURCES else policy.source, UNVERSIONED)
+        build_source = "" if policy.source in SOURCES else policy.source  # The built-in queues run the project's build.
+        build = builds.get(build_source, UNVERSIONED)
         return DeployRetry.NO_BUILD if build == UNVERSIONED else DeployRetry.ON
 
     return [get_retry(policy) for policy in policies]
@@ -93,14 +96,15 @@ def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Seque
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()
-    run_counts = Counter(row[:2] for row in set(runs.values_list("generation_source", "generation", "group_id")))
+    retried_groups = set(runs.values_list("generation_source", "generation", "group_id"))
+    group_counts = Counter((build_source, build) for build_source, build, _group_id in retried_groups)
     items = RecoveryItem.objects.filter(run__in=runs).order_by()
     rows = items.values_list("run__generation_source", "run__generation", "state").annotate(count=Count("*"))
-    item_counts = {(source, build, state): count for source, build, state, count in rows}
+    item_counts = {(build_source, build, state): count for build_source, build, state, count in rows}
     return [
         BuildRetrySummary(
             generation=generation,
-            groups=run_counts[generation.source, generation.build],
+            groups=group_counts[generation.source, generation.build],
             totals={state: item_counts.get((generation.source, generation.build, state), 0) for state in ItemState},
         )
         for generation in generations

@@ -56,6 +56,7 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
     if wait is None:
         return None
     has_policy = wait.max_recoveries is not None or wait.decision is Decision.MANUAL
+    is_explained_by_policy = has_policy and wait.decision not in _NOT_BY_POLICY
     earlier_letter_id = None
     if wait.decision is Decision.STREAM_BLOCKED:
         earlier_letter_id = fetch_value("SELECT deadletters_get_earlier_letter(%s)", [letter.pk])
@@ -66,7 +67,7 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
         sentence=describe_waits([wait])[letter.pk],
         until=wait.waits_until,
         run_id=wait.run_id,
-        policy_id=wait.policy_id if has_policy and wait.decision not in _NOT_BY_POLICY else None,
+        policy_id=wait.policy_id if is_explained_by_policy else None,
         max_recoveries=wait.max_recoveries,
         sends_left=wait.sends_left,
         deploy_retry=wait.deploy_retry,
@@ -80,9 +81,9 @@ def _get_manual_actor(letter: DeadLetter, wait: LetterDecision) -> str:
     """Return the user who has sent a letter, or in whose run it waits. Return "" for a policy or a deploy."""
     if letter.recovery_status == RecoveryStatus.RECOVERING:
         automatic_items = RecoveryItem.objects.filter(pk=OuterRef("recovery_item_id")).exclude(run__kind=RunKind.MANUAL)
-        latest = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
-        manual = latest.exclude(Exists(automatic_items))
-        return manual.values_list("recovery_actor", flat=True).first() or ""
+        latest_failure = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
+        recovered_manually = latest_failure.exclude(Exists(automatic_items))
+        return recovered_manually.values_list("recovery_actor", flat=True).first() or ""
     if wait.run_id is None:
         return ""
     return RecoveryRun.objects.filter(pk=wait.run_id, kind=RunKind.MANUAL).values_list("actor", flat=True).first() or ""

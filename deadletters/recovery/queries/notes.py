@@ -95,12 +95,14 @@ def get_run_notes(run: RecoveryRun, page: int) -> RunNotes:
         return get_run_notes(run, 1)
     waiting = run.items.filter(state=ItemState.WAITING).values("dead_letter_id")
     on_groups = get_related_notes(waiting, Q(group__isnull=False))
+    total = matches[0].total if matches else 0  # Every row has the same `total` and `latest_note_id`.
+    latest_letter_note_id = matches[0].latest_note_id if matches else 0
     return RunNotes(
         letters=_load_letters([match.dead_letter_id for match in matches]),
         on_groups=on_groups,
         page=page,
-        total=matches[0].total if matches else 0,
-        latest_id=max([matches[0].latest_note_id if matches else 0, *(note.pk for note in on_groups)]),
+        total=total,
+        latest_id=max([latest_letter_note_id, *(note.pk for note in on_groups)]),
     )
 
 
@@ -116,13 +118,15 @@ def _load_letters(letter_ids: Sequence[UUID]) -> list[NotedLetter]:
         by_target[note.dead_letter_id or note.subject_key].append(note)
 
     letters = DeadLetter.objects.filter(pk__in=letter_ids).only("message_type")
-    noted = []
+    noted_letters = []
     for letter in sorted(letters, key=lambda letter: letter_ids.index(letter.pk)):
-        own = {subject.subject_key: subject for subject in subjects if subject.dead_letter_id == letter.pk}
-        threads = [
-            NoteThread(subject=own.get(key), notes=newest, older=newest[0].total - len(newest))
-            for key in (letter.pk, *own)
-            if (newest := by_target.get(key))
-        ]
-        noted.append(NotedLetter(letter=letter, subjects=list(own.values())[:SUBJECTS_PER_LETTER], threads=threads))
-    return noted
+        subjects_by_key = {subject.subject_key: subject for subject in subjects if subject.dead_letter_id == letter.pk}
+        threads = []
+        for key in (letter.pk, *subjects_by_key):
+            newest_notes = by_target.get(key)
+            if newest_notes:
+                older = newest_notes[0].total - len(newest_notes)
+                threads.append(NoteThread(subject=subjects_by_key.get(key), notes=newest_notes, older=older))
+        shown_subjects = list(subjects_by_key.values())[:SUBJECTS_PER_LETTER]
+        noted_letters.append(NotedLetter(letter=letter, subjects=shown_subjects, threads=threads))
+    return noted_letters

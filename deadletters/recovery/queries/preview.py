@@ -162,12 +162,16 @@ def summarize_failures(run_id: UUID, now: datetime) -> tuple[Sequence[ErrorCount
         by_age[row.bucket] += row.letters
         if row.fingerprint is not None:
             by_error[row.fingerprint, row.version, row.last_failed_at] += row.letters
-    errors = [ErrorCount(fingerprint, count, last) for (fingerprint, _version, last), count in by_error.most_common()]
-    return errors, AgeSummary(
+    errors = [
+        ErrorCount(fingerprint, count, last_failed_at)
+        for (fingerprint, _version, last_failed_at), count in by_error.most_common()
+    ]
+    ages = AgeSummary(
         buckets=[(label, by_age[bucket]) for bucket, label in enumerate(labels)],
         oldest=min((row.oldest for row in rows), default=None),
         newest=max((row.newest for row in rows), default=None),
     )
+    return errors, ages
 
 
 def summarize_order(run_id: UUID) -> Order:
@@ -185,7 +189,8 @@ def summarize_order(run_id: UUID) -> Order:
                EXISTS (SELECT FROM destinations WHERE has_early_canaries) AS has_early_canaries
           FROM items
     """  # noqa: S608 - built from constants
-    return Order(**query_items(sql, run_id, ordered_sources=list_ordered_sources())[0]._asdict())
+    row = query_items(sql, run_id, ordered_sources=list_ordered_sources())[0]
+    return Order(**row._asdict())
 
 
 def count_identical_calls(run_id: UUID) -> IdenticalCalls:

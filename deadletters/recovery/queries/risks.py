@@ -140,24 +140,28 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
          WHERE l.origin ?| ARRAY['linked_tasks', 'is_unchecked'] OR l.recoveries_total > 0 OR {_IS_UNNAMED_SQL}
          GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
     """  # noqa: S608 - built from constants
-    names: dict[str, None] = {}  # The rarest come first, because they are the surprising ones.
+    linked_names: dict[str, None] = {}  # An ordered set. The rarest come first, because they are the surprising ones.
     refusals: Counter[str] = Counter()
     linked = unchecked = unnamed = 0
-    for text, is_unchecked, is_unnamed, refusal, count in query_items(sql, run_id):
-        links = json.loads(text or "[]")
-        known = [f"{name} ({queue})" if queue else name for name, queue in links if name != UNKNOWN_TASK]
-        names |= dict.fromkeys(known)
-        linked += count if known else 0
-        unchecked += count if is_unchecked or len(known) < len(links) else 0
-        unnamed += count if is_unnamed else 0
+    for links_json, is_unchecked, is_unnamed, refusal, count in query_items(sql, run_id):
+        links = json.loads(links_json or "[]")  # [task name, queue] pairs
+        known_names = [f"{name} ({queue})" if queue else name for name, queue in links if name != UNKNOWN_TASK]
+        has_unknown_link = len(known_names) < len(links)
+        linked_names |= dict.fromkeys(known_names)
+        if known_names:
+            linked += count
+        if is_unchecked or has_unknown_link:
+            unchecked += count
+        if is_unnamed:
+            unnamed += count
         if refusal is not None:
             refusals[refusal] += count
     refused = sum(row.letters for row in find_refused_signatures(run_id)) if refusals else 0
     return {
-        "linked": Affected(count=linked, names=_shorten([*names], MAX_LINKED_TASKS)),
+        "linked": Affected(count=linked, names=_shorten(list(linked_names), MAX_LINKED_TASKS)),
         "unchecked": Affected(count=unchecked),
         "unnamed": Affected(count=unnamed),
-        "refused": Affected(count=refused, names=_shorten([*refusals], MAX_NAMES)),
+        "refused": Affected(count=refused, names=_shorten(list(refusals), MAX_NAMES)),
     }
 
 
@@ -172,8 +176,12 @@ def find_warnings(run_id: UUID) -> dict[str, Affected]:
 
 def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[str]]) -> Affected:
     """Find letters whose type or perspective no live worker handles."""
-    lanes = _count_by_lane(type_counts)
-    return _summarize({lane: n for lane, n in lanes.items() if lane.name not in handled.get(lane.queue, {lane.name})})
+    unhandled = {
+        lane: count
+        for lane, count in _count_by_lane(type_counts).items()
+        if lane.queue in handled and lane.name not in handled[lane.queue]
+    }
+    return _summarize(unhandled)
 
 
 def find_exchange_changes(run_id: UUID) -> Affected:
@@ -184,7 +192,9 @@ def find_exchange_changes(run_id: UUID) -> Affected:
          WHERE l.source_table = ANY (%(sources)s)
            AND deadletters_keeps_routing_key(l.metadata, l.origin, {DESTINATION_SQL})
     """  # noqa: S608 - built from constants
-    return Affected(count=query_items(sql, run_id, sources=sources)[0].count if sources else 0)
+    if not sources:
+        return Affected(count=0)
+    return Affected(count=query_items(sql, run_id, sources=sources)[0].count)
 
 
 def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
@@ -218,8 +228,9 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
     routes = load_routes({row.source for row in type_counts}, {row.type for row in type_counts})
     moved: dict[str, dict[str, str]] = {}
     for row in type_counts:
-        if (queue := routes.get((row.source, row.type), row.target)) != row.target:
-            moved.setdefault(row.source, {})[row.type] = queue
+        current_queue = routes.get((row.source, row.type), row.target)
+        if current_queue != row.target:
+            moved.setdefault(row.source, {})[row.type] = current_queue
     sql = f"""
         SELECT queue, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          CROSS JOIN LATERAL (SELECT %(moved)s::jsonb -> l.source_table ->> l.message_type) AS moved(queue)
@@ -232,11 +243,15 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
 
 def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
     """Find letters whose queue or lane is paused."""
-    lanes, paused = _count_by_lane(type_counts), {}
+    lanes = _count_by_lane(type_counts)
+    paused: dict[_Lane, int] = {}
     for queue in (INBOX, OUTBOX, PERSPECTIVES):
-        if names := {lane.name for lane in lanes if lane.queue == queue}:
-            for name in names - pauses.exclude_paused(queue, names, now):
-                paused[_Lane(queue, name)] = lanes[_Lane(queue, name)]
+        names = {lane.name for lane in lanes if lane.queue == queue}
+        if not names:
+            continue
+        paused_names = names - pauses.exclude_paused(queue, names, now)
+        for name in paused_names:
+            paused[_Lane(queue, name)] = lanes[_Lane(queue, name)]
     return _summarize(paused)
 
 
@@ -254,9 +269,8 @@ def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
     counts: Counter[_Lane] = Counter()
     for row in type_counts:
         if connector := connectors.get(row.source):
-            lane = _Lane(
-                OUTBOX, (REMOTE_PREFIX if isinstance(connector, RemoteConnector) else CONNECTOR_PREFIX) + row.source
-            )
+            prefix = REMOTE_PREFIX if isinstance(connector, RemoteConnector) else CONNECTOR_PREFIX
+            lane = _Lane(OUTBOX, prefix + row.source)
         elif row.source in (INBOX, BROKER):
             lane = _Lane(INBOX, row.type)
         else:
@@ -267,8 +281,11 @@ def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
 
 def _summarize(counts: Mapping[_Lane, int]) -> Affected:
     lanes = sorted(counts, key=lambda lane: (-counts[lane], lane.name))
-    return Affected(count=sum(counts.values()), names=list(dict.fromkeys(lane.name for lane in lanes))[:MAX_NAMES])
+    distinct_names = list(dict.fromkeys(lane.name for lane in lanes))
+    return Affected(count=sum(counts.values()), names=distinct_names[:MAX_NAMES])
 
 
 def _shorten(names: list[str], limit: int) -> list[str]:
-    return names[:limit] + ["…"] * (len(names) > limit)
+    if len(names) > limit:
+        return [*names[:limit], "…"]
+    return names

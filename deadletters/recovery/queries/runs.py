@@ -163,9 +163,10 @@ def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequ
         runs = runs.filter(sources__contains=[source])
     runs = runs.defer("fingerprints", "patch").order_by(F("finished_at").desc(nulls_first=True), "-created_at")
     newest = list(runs[:MAX_WAITING_RUNS])
-    newest = [run for run in newest if not run.has_ended] or newest
-    totals = count_items_by_run([run.pk for run in newest]) if newest else {}
-    return [RunRow(run=run, totals=totals[run.pk]) for run in newest]
+    unfinished = [run for run in newest if not run.has_ended]
+    shown_runs = unfinished or newest
+    totals = count_items_by_run([run.pk for run in shown_runs]) if shown_runs else {}
+    return [RunRow(run=run, totals=totals[run.pk]) for run in shown_runs]
 
 
 def get_run(run_id: UUID) -> RecoveryRun:
@@ -185,7 +186,8 @@ def describe_scope(run: RecoveryRun) -> str:
     """Describe a run's scope in the active language. `scope_label` is the stored English description."""
     if run.has_gate:
         return _("Automatic recovery in %(source)s") % {"source": describe_sources(run.sources or ())}
-    if (translation.get_language() or "en").startswith("en"):
+    language = translation.get_language() or "en"
+    if language.startswith("en"):
         return run.scope_label
     try:
         return parse_scope(run.scope).describe()
@@ -272,11 +274,11 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
         RecoveryItem.objects.filter(run=run_id).order_by("-position").values_list("dead_letter_id", "state", "position")
     )
     # One subquery per state, so that each reads the index in order.
-    again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
+    failed_again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
     keeps_old_error = Q(reason__in=[ItemReason.REFUSED, ItemReason.OTHER_LETTER])
-    differently = items.filter(~keeps_old_error, state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
-    sample = again.union(differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
-    states = {letter_id: state for letter_id, state, _ in sample}
+    failed_differently = items.filter(~keeps_old_error, state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
+    sample = failed_again.union(failed_differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
+    states = {letter_id: state for letter_id, state, _position in sample}
     lines: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))
     lines |= {pk: letter.error_line for pk, letter in listing.get_summaries(states).items()}
     errors = sorted((states[pk], line) for pk, line in lines.items() if line is not None)
