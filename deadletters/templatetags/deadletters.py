@@ -49,7 +49,7 @@ MAX_ERROR = 64_000
 
 MAX_COUNTED = 10_000
 
-_TIME = '<time class="{}" datetime="{}" title="{}">{}</time>'  # A template would take several times as long.
+_TIME_HTML = '<time class="{}" datetime="{}" title="{}">{}</time>'  # A template would take several times as long.
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
 _CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("No attempts were left."),
@@ -79,7 +79,9 @@ def ago(timestamp: datetime, now: datetime) -> str:
     seconds = int((now - timestamp).total_seconds())
     if seconds < -60:
         return _("in %(span)s") % {"span": format_duration(-seconds)}
-    return _("%(span)s ago") % {"span": format_duration(seconds)} if seconds > 0 else _("just now")
+    if seconds > 0:
+        return _("%(span)s ago") % {"span": format_duration(seconds)}
+    return _("just now")
 
 
 @register.simple_tag
@@ -89,15 +91,16 @@ def relative_time(timestamp: datetime | None, now: datetime) -> SafeString | str
         return "–"
     utc = timestamp.astimezone(UTC)
     tooltip = f"{utc:%Y-%m-%d %H:%M:%S} UTC"
-    return format_html(_TIME, "ago", utc.isoformat(), tooltip, ago(timestamp, now))
+    return format_html(_TIME_HTML, "ago", utc.isoformat(), tooltip, ago(timestamp, now))
 
 
 @register.simple_tag
 def absolute_time(timestamp: datetime) -> SafeString:
     """Render a UTC timestamp. times.js converts it to the viewer's time zone."""
     utc = timestamp.astimezone(UTC)
-    tooltip, text = f"{utc:%Y-%m-%d %H:%M:%S.%f} UTC", f"{utc:%Y-%m-%d %H:%M:%S} UTC"
-    return format_html(_TIME, "clock", utc.isoformat(), tooltip, text)
+    tooltip = f"{utc:%Y-%m-%d %H:%M:%S.%f} UTC"
+    text = f"{utc:%Y-%m-%d %H:%M:%S} UTC"
+    return format_html(_TIME_HTML, "clock", utc.isoformat(), tooltip, text)
 
 
 @register.inclusion_tag("deadletters/components/state_chip.html")
@@ -199,7 +202,8 @@ def group_status_chip(group: FailureGroup) -> str:
     """Render a group's triage state. An ongoing group has nothing to say."""
     if group.state == GroupState.ONGOING:
         return ""
-    name, label = f"group-{group.state}", str(GroupState(group.state).label)
+    name = f"group-{group.state}"
+    label = str(GroupState(group.state).label)
     if group.state == GroupState.FIXED:
         label = _("Resolved in build %(build)s") % {"build": display_name(group.fixed_in_generation or "")}
     context = {"css_class": name, "icon_name": name, "label": label}
@@ -249,7 +253,8 @@ def bulk_actions(context: template.Context, status: str = "") -> list[Action]:
 @register.inclusion_tag("deadletters/components/subject_link.html")
 def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
     """Render a subject as a link to its page. A masked subject is not linked, because the URL contains its id."""
-    masked_id, url = mask_subject(subject_type, subject_id), get_subject_url(subject_type, subject_id)
+    masked_id = mask_subject(subject_type, subject_id)
+    url = get_subject_url(subject_type, subject_id)
     return {"type": display_name(subject_type), "id": display_name(masked_id), "url": url}
 
 
@@ -264,7 +269,9 @@ def object_link(context: template.Context, subject_type: str, subject_id: str, c
 def web_link(text: str) -> dict[str, Any]:
     """Render an HTTP(S) URL as a link. Other text, and URLs that contain secrets, are shown as masked text."""
     label = mask_text(text)
-    return {"text": label, "is_url": label == text and bool(re.match(r"https?://[^\s]+$", text, re.IGNORECASE))}
+    has_secret = label != text
+    is_url = not has_secret and bool(re.match(r"https?://[^\s]+$", text, re.IGNORECASE))
+    return {"text": label, "is_url": is_url}
 
 
 @register.simple_tag

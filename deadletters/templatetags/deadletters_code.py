@@ -53,15 +53,21 @@ class FrameLexer(RegexLexer):
 def highlight_frames(text: str, letter: DeadLetter | None = None) -> SafeString:
     """Highlight the stack frames in an already masked text. Given its letter, link them to the code of that build."""
     html = _highlight(text, FrameLexer(stripnl=False))
-    if not letter or "code" not in (templates := links.get_templates(letter.source_table, letter.message_type)):
+    if not letter:
+        return html
+    url_templates = links.get_templates(letter.source_table, letter.message_type)
+    if "code" not in url_templates:
         return html
     lines = html.split("\n")  # Pygments closes its tags at the end of each line.
     for index, line in enumerate(text.split("\n")[: len(lines)]):
         frame = parse_application_frame(line, conf().in_app_paths)
-        if frame and (url := links.get_code_url(templates, letter.generation, *frame)):
-            tag, indent, rest = _INDENT.split(lines[index], maxsplit=1)[1:]
+        if not frame:
+            continue
+        url = links.get_code_url(url_templates, letter.generation, *frame)
+        if url:
+            _before, opening_span, indent, rest = _INDENT.split(lines[index], maxsplit=1)
             link = f'<a href="{escape(url)}" rel="noopener noreferrer" target="_blank">'
-            lines[index] = f"{indent}{link}{tag}{rest}</a>"
+            lines[index] = f"{indent}{link}{opening_span}{rest}</a>"
     return mark_safe("\n".join(lines))  # noqa: S308 - the lines and the URLs are escaped
 
 

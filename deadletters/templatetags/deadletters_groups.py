@@ -18,17 +18,22 @@ SPARKLINE_HEIGHT = 24
 def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
     """Return an SVG path with one bar per count, 4 pixels apart. The highest, or `peak`, is `SPARKLINE_HEIGHT` high."""
     peak = peak or max(counts, default=0)
-    return "".join(
-        f"M{index * 4} {SPARKLINE_HEIGHT}v-{max(ceil(count * SPARKLINE_HEIGHT / peak), 2)}h3V{SPARKLINE_HEIGHT}z"
-        for index, count in enumerate(counts)
-        if count
-    )
+    bars = []
+    for index, count in enumerate(counts):
+        if count:
+            height = max(ceil(count * SPARKLINE_HEIGHT / peak), 2)
+            # Start at the bottom edge, go up by `height`, 3 pixels to the right, and back down.
+            bars.append(f"M{index * 4} {SPARKLINE_HEIGHT}v-{height}h3V{SPARKLINE_HEIGHT}z")
+    return "".join(bars)
 
 
 @register.filter
 def percent(share: float) -> int:
     """Convert a share to a whole percentage. Only none is 0, and only all is 100."""
-    return round(share * 100) if share in (0, 1) else min(max(round(share * 100), 1), 99)
+    percentage = round(share * 100)
+    if share in (0, 1):
+        return percentage
+    return min(max(percentage, 1), 99)
 
 
 @register.simple_tag

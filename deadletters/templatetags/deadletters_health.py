@@ -30,7 +30,9 @@ def get_health(context: Any) -> Section[Health] | None:
     user = getattr(request, "user", None)
     if getattr(request, "needs_second_factor", False):  # Set by the stand-alone product.
         return None
-    return _load_health(request) if user and user.has_perm(permissions.VIEW) else None
+    if user and user.has_perm(permissions.VIEW):
+        return _load_health(request)
+    return None
 
 
 @register.simple_tag(takes_context=True)
@@ -58,14 +60,15 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
 def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
     """Say who has paused recovery and why, and offer to resume those of its sources that the user may recover."""
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
-    values = [row.value for row in rows]
-    own_values = [value for value in values if allowed.covers([value] if value else None)]
-    all_shown = chain.from_iterable(context["health"].value.recovery_pauses)
+    paused_sources = [row.value for row in rows]
+    # An empty name (`ALL_SOURCES`) stands for every source, for which `covers` expects None.
+    resumable_sources = [source for source in paused_sources if allowed.covers([source] if source else None)]
+    shown_pauses = chain.from_iterable(context["health"].value.recovery_pauses)
     return {
         "pause": rows[0],
-        "seen_at": max(pause.paused_at for pause in all_shown),
-        "sources": pausing.describe(values),
-        "own_values": own_values,
+        "seen_at": max(pause.paused_at for pause in shown_pauses),
+        "sources": pausing.describe(paused_sources),
+        "own_values": resumable_sources,
         "csrf_token": context.get("csrf_token"),
     }
 
@@ -80,11 +83,11 @@ def pause_recovery_button(context: Any) -> dict[str, Any]:
     allowed = get_allowed_sources(user, permissions.RECOVER)
     if not allowed or is_recovery_paused(context, allowed.names, by=user.get_username()):
         return {}
-    values = {ALL_SOURCES} if allowed.names is None else allowed.names
+    sources = {ALL_SOURCES} if allowed.names is None else allowed.names
     return {
         "form": PauseRecoveryForm(),
         "label": _("Keep recovery paused") if is_recovery_paused(context, allowed.names) else _("Pause all recovery"),
-        "sources": pausing.describe(values),
+        "sources": pausing.describe(sources),
         "csrf_token": context.get("csrf_token"),
     }
 

@@ -30,7 +30,8 @@ _get_triage_key = attrgetter("source_table", *TRIAGE_COLUMNS)
 
 class _OncePerNode(template.Node):
     def __init__(self, key: FilterExpression, nodelist: template.NodeList) -> None:
-        self.key, self.nodelist = key, nodelist
+        self.key = key
+        self.nodelist = nodelist
 
     def render(self, context: template.Context) -> str:
         key: Any = (self, self.key.resolve(context))
@@ -56,23 +57,27 @@ class _Status(NamedTuple):
 @register.simple_tag(takes_context=True)
 def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[dict[str, Any]]:
     """Return the masked values that `letters/_rows.html` shows. Those that rows have in common are computed once."""
-    user, now, filters = context["request"].user, context["now"], context.get("filters")
+    user = context["request"].user
+    now = context["now"]
+    filters = context.get("filters")
     message = context.get("row_message")
     query = f"?{urlencode({'in': filters.query()})}" if filters else ""
-    detail_url, action_url = map(_reverse_for_any_id, ("letter_detail", "letter_row_action"))
+    detail_url = _reverse_for_any_id("letter_detail")
+    action_url = _reverse_for_any_id("letter_row_action")
     get_name = cache(lambda text: escape(display_name(text)))
     get_route = cache(_describe_route)
-    triage: dict[object, dict[str, Any]] = {}
+    triage_by_key: dict[object, dict[str, Any]] = {}
     described = []
     for row in rows:
         letter = row.letter
-        letter_id, version = str(letter.pk), str(letter.row_version)
-        if (key := _get_triage_key(letter)) not in triage:
-            triage[key] = _describe_triage(letter, user)
+        letter_id = str(letter.pk)
+        key = _get_triage_key(letter)
+        if key not in triage_by_key:
+            triage_by_key[key] = _describe_triage(letter, user)
         described.append(
             {
                 "id": escape(letter_id),  # Once, rather than at each use.
-                "version": version,
+                "version": str(letter.row_version),
                 "url": detail_url(letter_id) + query,
                 "action_url": escape(action_url(letter_id)),
                 "error": get_name(without_module(letter.error_line)) if letter.error_line else _("No error message"),
@@ -84,7 +89,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
                 "subject": row.subject and subject_link(row.subject.type, row.subject.id),
                 "more_subjects": f"+{row.more_subjects}" if row.more_subjects else "",
                 "time": relative_time(letter.dead_lettered_at, now),
-                **triage[key],
+                **triage_by_key[key],
             }
         )
     return described

@@ -34,7 +34,12 @@ def count_permitted(context: template.Context, row: GroupRow | BacklogRow, statu
     allowed = source_permissions.get_allowed_sources(context["request"].user, permission)
     by_source = row.all_sources.by_source
     sources = [row.source] if row.source else by_source
-    return sum(by_source.get(source, {}).get(STATUSES[status], 0) for source in sources if source in allowed)
+    count = 0
+    for source in sources:
+        if source in allowed:
+            counts_by_status = by_source.get(source, {})
+            count += counts_by_status.get(STATUSES[status], 0)
+    return count
 
 
 @register.simple_tag(takes_context=True)
@@ -48,7 +53,8 @@ def may_act_on(context: template.Context, row: GroupRow, *permissions: str) -> b
 def refusal(context: template.Context, sources: Iterable[str] | str | None, *permissions: str) -> dict[str, Any]:
     """Say why the user's limits forbid actions on one source, on several, or on all (None), if they do."""
     names = [sources] if isinstance(sources, str) else sources
-    refusals = (
-        source_permissions.explain_refusal(context["request"].user, permission, names) for permission in permissions
-    )
-    return {"refusal": next(filter(None, refusals), "")}
+    for permission in permissions:
+        explanation = source_permissions.explain_refusal(context["request"].user, permission, names)
+        if explanation:
+            return {"refusal": explanation}
+    return {"refusal": ""}

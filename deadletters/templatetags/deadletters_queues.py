@@ -122,7 +122,8 @@ def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str
             text = f"{lanes.total:,}"
         elif state in depth.capped:
             text = f"{text}+" if count else "?"
-        rows.append((state, _STATES[state][1], text))
+        _icon_name, label = _STATES[state]
+        rows.append((state, label, text))
     return rows
 
 
@@ -143,7 +144,9 @@ def is_nameable(lane: Lane) -> bool:
 def pause_scope(lane: Lane) -> str:
     """Return the `scope` of the form that pauses a lane."""
     return next(
-        name for name, scope in PAUSE_SCOPES.items() if scope[:2] == (lane.source, LANE_KINDS[Source(lane.source)])
+        name
+        for name, (source, kind, _label) in PAUSE_SCOPES.items()
+        if (source, kind) == (lane.source, LANE_KINDS[Source(lane.source)])
     )
 
 

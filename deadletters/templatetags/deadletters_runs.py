@@ -69,7 +69,8 @@ def run_duration(run: RecoveryRun, now: datetime) -> str:
     """Format the time that a run has taken so far. Returns "" if it has not started."""
     if run.started_at is None:
         return ""
-    return progress.format_duration(((run.finished_at or now) - run.started_at).total_seconds())
+    end = run.finished_at or now
+    return progress.format_duration((end - run.started_at).total_seconds())
 
 
 @register.filter

@@ -13,5 +13,6 @@ register.simple_tag(sharing.get_log_urls)
 @register.simple_tag(takes_context=True)
 def failure_markdown(context: template.RequestContext, letter: DeadLetter, target: DeadLetter | FailureGroup) -> str:
     """Return a letter's masked failure as Markdown, with the URL of the letter or of its group."""
-    url = (conf().base_url or context.request.build_absolute_uri("/")).rstrip("/") + target.get_absolute_url()
+    base_url = conf().base_url or context.request.build_absolute_uri("/")
+    url = base_url.rstrip("/") + target.get_absolute_url()
     return sharing.format_markdown(url, sharing.describe_failure(letter))

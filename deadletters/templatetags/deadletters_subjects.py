@@ -18,8 +18,12 @@ _PLURALS = ((r"(ss|us|x|ch|sh)$", r"\1es"), (r"([^aeou])y$", r"\1ies"), (r"([a-r
 def type_noun(subject_type: str, count: int) -> str:
     """Return the masked name of a subject type, in the plural unless `count` is 1."""
     name = display_name(subject_type)
-    plurals = (re.sub(pattern, ending, name) for pattern, ending in _PLURALS if re.search(pattern, name))
-    return name if count == 1 else next(plurals, name)
+    if count == 1:
+        return name
+    for pattern, ending in _PLURALS:
+        if re.search(pattern, name):
+            return re.sub(pattern, ending, name)
+    return name
 
 
 @register.filter
