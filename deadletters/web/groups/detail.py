@@ -1,4 +1,14 @@
-"""The page of one failure group, and the actions on it."""
+"""The page of one failure group, and the actions on it.
+
+`group_detail` shows the page, and `triage` and `add_note` handle its forms. `_render_page` assembles the page from the
+`_get_*_context` functions.
+
+A group can have letters from several sources, which matters in two ways:
+
+- The `source` query parameter narrows the page's letters and statistics to one source.
+- A user's permissions can be limited to some sources. A hold or mute by such a user covers only those sources, which
+  the group stores in `held_sources` or `muted_sources`.
+"""
 
 from datetime import datetime
 from http import HTTPStatus
@@ -54,7 +64,7 @@ MAX_RUNS = 5
 @allow_params(trend=one_of(span.name for span in trends.SPANS), source=check_source_param)
 @skip_unchanged(lambda _request, group_id: get_groups_state([group_id]))
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Show a group. A merged ID redirects to the combined group."""
+    """Show a group. If the group has been merged into another, redirect to that one."""
     group = _get_group_or_404(group_id)
     if group.pk != group_id:
         return _redirect_to_group(request, group)
@@ -65,7 +75,7 @@ def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
 @require_safe
 @allow_params()
 def by_fingerprint(_request: HttpRequest, fingerprint: str) -> HttpResponse:
-    """Redirect to the group that has a fingerprint."""
+    """Redirect to the group of the errors that have this fingerprint (the hash by which errors are grouped)."""
     if "\x00" in fingerprint:  # PostgreSQL rejects text that contains a NUL character.
         raise Http404
     group = lookup.get_by_fingerprint(fingerprint.lower())
@@ -78,14 +88,18 @@ def by_fingerprint(_request: HttpRequest, fingerprint: str) -> HttpResponse:
 @require_POST
 @allow_params(source=check_source_param)
 def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Apply one of `ACTION_FORMS`. On invalid input (422) or a conflict (409), show the page with the form open."""
+    """Apply an action, such as Hold or Resolve, to a group. The POST field `action` names one of `ACTION_FORMS`.
+
+    If the input is invalid (422) or the group has changed (409), show the group's page again with the form open.
+    """
     group = _get_group_or_404(group_id)
     form_class = ACTION_FORMS.get(request.POST.get("action", ""))
     if form_class is None:
         return invalid_request(request, _("Unknown action. Reload the page and try again."))
     form = form_class(request.POST, group=group, user=request.user)
     is_valid = form.is_valid()
-    # Row versions of different groups cannot be compared, so a group that has been merged is always a conflict.
+    # If the group has been merged, `group` is the one that it was merged into. The submitted `row_version` belongs to
+    # the old group and cannot be compared, so a merge always counts as a conflict.
     if group.pk != group_id or form.cleaned_data.get("row_version") not in (None, group.row_version):
         form.reject_as_stale(group)
     elif is_valid:
@@ -116,7 +130,7 @@ def _report_result(request: HttpRequest, form: GroupActionForm, *, is_changed: b
 @require_POST
 @allow_params(source=check_source_param)
 def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Add a note to a group. Invalid text is shown again with its error (422)."""
+    """Add a note to a group. If the note is rejected, respond with 422 and show its text with the error."""
     group = _get_group_or_404(group_id)
     text = request.POST.get("text", "")
     errors: dict[str, Any] = {}
@@ -137,10 +151,12 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _redirect_to_group(request: HttpRequest, group: FailureGroup) -> HttpResponse:
+    """Redirect to the group's page, keeping the request's `source` parameter."""
     return redirect(add_source(group.get_absolute_url(), get_source_filter(request)))
 
 
 def _get_group_or_404(group_id: UUID) -> FailureGroup:
+    """Return the group with this ID, or the group that it has been merged into."""
     try:
         return lookup.get_group(group_id)
     except FailureGroup.DoesNotExist as error:
@@ -150,13 +166,18 @@ def _get_group_or_404(group_id: UUID) -> FailureGroup:
 def _get_header_context(
     request: HttpRequest, group: FailureGroup, rejected_form: GroupActionForm | None = None
 ) -> dict[str, Any]:
+    """Return the template context for the group's state, its recent activity and its action forms.
+
+    `rejected_form` is a submitted form to show again with its errors.
+    """
     now = timezone.now()
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
-    is_muted = has_mute(group, now)  # Perhaps only for some sources.
+    is_muted = has_mute(group, now)  # True even if the mute covers only some sources.
     forms = _build_action_forms(request, group, row, rejected_form, is_muted=is_muted)
     if "release" in forms and not _may_release(request, group):
         del forms["release"]
+    # A (label, sources) pair for a hold or mute that covers only some sources.
     limited_decisions: list[tuple[str, list[str]]] = []
     if group.is_held and group.held_sources:
         limited_decisions.append((_("Held only for"), group.held_sources))
@@ -167,6 +188,7 @@ def _get_header_context(
         **_get_activity_context(request, row, filters, now),
         "group": described(group),
         "row": row,
+        # The other groups whose holds also apply to this group.
         "holders": lookup.get_groups_by_id(group.held_with).values(),
         "is_muted": is_muted,
         "forms": forms,
@@ -176,6 +198,7 @@ def _get_header_context(
         "now": now,
         "effects": EFFECTS,
         "has_alert_channels": bool(conf().alert_channels),
+        # The sources whose recovery policies the user may change, and those for which the user may add a policy.
         "changeable_sources": get_allowed_sources(request.user, permissions.CHANGE_POLICY, permissions.RECOVER),
         "addable_sources": get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER),
         "limited_decisions": limited_decisions,
@@ -183,6 +206,11 @@ def _get_header_context(
 
 
 def _may_release(request: HttpRequest, group: FailureGroup) -> bool:
+    """Return True if the user may release the group's hold.
+
+    After a release, the recovery policies may send the held letters, so the user needs the recover permission for all
+    their sources.
+    """
     allowed = get_allowed_sources(request.user, permissions.RECOVER)
     return allowed.is_all or (bool(allowed) and allowed.covers(list_released_sources(group)))
 
@@ -195,7 +223,11 @@ def _build_action_forms(
     *,
     is_muted: bool,
 ) -> dict[str, GroupActionForm]:
-    """Return the forms that the user may submit, by name. A limited user may only end their own decisions."""
+    """Return the action forms to offer to the user, by action name.
+
+    Most actions need the triage permission for all the group's sources. A user who has it for only some sources can
+    still unmute or release the group, if the mute or hold is limited to those sources.
+    """
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     if not allowed.covers(row.all_sources.sources):
         if not allowed:
@@ -232,13 +264,17 @@ def _list_actions(group: FailureGroup, row: group_rows.GroupRow, *, is_muted: bo
 def _get_activity_context(
     request: HttpRequest, row: group_rows.GroupRow, filters: LetterFilter, now: datetime
 ) -> dict[str, Any]:
+    """Return the template context for the group's chart, rates and newest letters, and for the letters' next steps."""
     trend = trends.get_group_trend(row.group, request.GET.get("trend", ""), now=now, source=row.source)
-    # Workers count calls by the hour, which is too coarse for the shorter spans.
+    # The rates cover the chart's time span, but at least the last day. Workers count their calls by the hour, which is
+    # too coarse for a shorter span.
     rates_start = min(span.axis(now).start for span in (trend.span, trends.LAST_DAY))
     newest = recent.get_recent_letters(filters)
+    # A step says what happens next to some of the unfinished letters. Its `waits` give the reason why they wait.
     steps = load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now))
     waits = [wait for step in steps.value or () for wait in step.waits]
-    # The waits add a task whose letters are all older than the newest.
+    # These letters are the sample for `coverage`, which says which policies recover the group's tasks. The letters of
+    # the waits are added because a task may have no letter among the newest ones.
     letter_ids = [*(letter.pk for letter in newest.letters), *(wait.letter_id for wait in waits)]
     has_automatic_step = any(wait.is_automatic for wait in waits)
     return {

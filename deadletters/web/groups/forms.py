@@ -1,4 +1,11 @@
-"""Forms for triaging and merging failure groups."""
+"""Forms for triaging and merging failure groups.
+
+Each action on a group's own page is a subclass of `GroupActionForm`. `BulkTriageForm` and `MergeForm` act on the groups
+that are selected in the list.
+
+Every form submits the `row_version` that the user saw, so that an action is rejected as *stale* if the group has
+changed in the meantime.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
@@ -37,7 +44,7 @@ EFFECTS = {
         "them, press Recover, or turn on “Retry after a deploy” in their policy."
     ),
 }
-"""What each action does, shown where it is chosen."""
+"""The explanations that the pages show next to the Hold, Mute and Resolve actions."""
 
 _FIELD_LABELS = {
     "state": _("State"),
@@ -51,7 +58,7 @@ _FIELD_LABELS = {
 
 
 def describe_triage(group: FailureGroup) -> dict[str, str]:
-    """Return the triage fields of a group as masked text, by label."""
+    """Return the group's triage fields as {label: masked text}, for example {"Owner": "ada", "Held": "Yes"}."""
     values = {name: getattr(group, name) for name in _FIELD_LABELS}
     values["state"] = group.get_state_display()
     values["is_held"] = _("Yes") if group.is_held else ""
@@ -69,12 +76,18 @@ def describe_group(group: FailureGroup) -> str:
 
 
 class GroupActionForm(VersionedActionForm):
-    """An action on the group page."""
+    """The base class of the actions on a group's page, such as Hold or Resolve.
+
+    A subclass sets `name` and `success_message`. It either sets `fixed_changes` or overrides `get_changes`.
+
+    The hidden field `action` submits `name`, by which the view chooses the form class. The hidden field `seen` submits
+    the values that the page showed, so that the response to a conflict can list the differences.
+    """
 
     name: ClassVar[str]
     success_message: ClassVar[Any]
     fixed_changes: ClassVar[Mapping[str, object]]
-    """The changes of an action without input."""
+    """The new values of the group's fields, if they do not depend on the user's input."""
 
     action = forms.CharField(widget=forms.HiddenInput)
     seen = SeenField()
@@ -84,14 +97,17 @@ class GroupActionForm(VersionedActionForm):
         super().__init__(data, initial=initial)
         self.group = group
         self.user = user
-        self.cancellation = Cancellation()
+        self.cancellation = Cancellation()  # After `save`, the queued recoveries that a hold has cancelled.
 
     def get_changes(self) -> Mapping[str, object]:
         """Return the new values of the group's fields."""
         return self.fixed_changes
 
     def save(self) -> bool:
-        """Apply the action, and return False if it changed nothing. Raises the errors of the service."""
+        """Apply the action to the group, and return True if that changed anything.
+
+        Exceptions from `services.change_group`, such as `StaleChange`, are left to the caller.
+        """
         changes = services.change_group(
             group_id=self.group.pk,
             user=self.user,
@@ -104,7 +120,10 @@ class GroupActionForm(VersionedActionForm):
         return bool(changes)
 
     def reject_as_stale(self, group: FailureGroup) -> None:
-        """Report how `group`, the current row, differs from what the user saw, and allow a second submission."""
+        """Add a conflict error that lists how the current `group` differs from the values that the user saw.
+
+        The hidden fields get the current values, so that the user can review the differences and submit the form again.
+        """
         current = describe_triage(group)
         changes = SeenField.compare(self.cleaned_data.get("seen"), current)
         self.add_conflict(changes, row_version=group.row_version, seen=urlencode(current))
@@ -172,7 +191,11 @@ class ReleaseForm(GroupActionForm):
 
 
 class ResolveForm(GroupActionForm):
-    """A new failure does not change a group's row version, so this form also checks the number of open letters."""
+    """Mark a group's error as fixed, optionally in a particular build.
+
+    A new failure does not change the group's `row_version`. To detect failures that the user has not seen, the form
+    also submits `open_count`, the number of open letters that the page showed.
+    """
 
     name = "resolve"
     success_message = _("Group resolved.")
@@ -190,6 +213,7 @@ class ResolveForm(GroupActionForm):
         return {"state": state.value, "fixed_in_generation": build}
 
     def reject_as_stale(self, group: FailureGroup) -> None:
+        """Add the conflict error, and also list a change in the number of open letters."""
         super().reject_as_stale(group)
         seen_count = self.cleaned_data.get("open_count")
         current_count = services.count_open(group)
@@ -218,8 +242,8 @@ class LinksForm(GroupActionForm):
             self.fields[name].show_hidden_initial = True
 
     def get_changes(self) -> Mapping[str, object]:
-        # Saving only the fields that the user edited keeps a masked link intact, and keeps another user's edit when
-        # the form is submitted again after a conflict.
+        # Save only the fields that the user has edited. The form shows masked links, so saving an unedited field could
+        # replace the real link with its masked text. After a conflict, it could also undo another user's edit.
         return {name: self.cleaned_data[name] for name in ("ticket", "runbook") if name in self.changed_data}
 
 
@@ -242,10 +266,11 @@ class UnmergeForm(GroupActionForm):
 
 
 ACTION_FORMS = {form.name: form for form in GroupActionForm.__subclasses__()}
+"""The form class of each action on a group's page, by the action's name."""
 
 
 class SeenGroup(NamedTuple):
-    """A group as a list showed it."""
+    """A selected group, with the version and the number of open letters that it had when the page was loaded."""
 
     id: UUID
     row_version: int
@@ -253,7 +278,10 @@ class SeenGroup(NamedTuple):
 
 
 class SeenGroupsField(forms.Field):
-    """Several groups, each submitted as "<id>:<row version>:<open letters>". Cleans to a list of `SeenGroup`."""
+    """A selection of at most one page of groups. It cleans to a list of `SeenGroup`, sorted by ID.
+
+    Each group is submitted as "<id>:<row version>:<number of open letters>".
+    """
 
     widget = forms.MultipleHiddenInput
     default_error_messages = {"required": _("Select at least one group."), "invalid": _("The selection is invalid.")}
@@ -266,7 +294,7 @@ class SeenGroupsField(forms.Field):
             raise ValidationError(self.error_messages["invalid"], code="invalid") from error
         if len(groups) > max(SIZES):
             raise ValidationError(self.error_messages["invalid"], code="invalid")
-        return sorted(groups.values())  # Groups are locked in the order of their IDs.
+        return sorted(groups.values())
 
 
 class BulkTriageForm(ActionForm):
@@ -276,7 +304,7 @@ class BulkTriageForm(ActionForm):
     action = forms.ChoiceField(choices={name: name for name in ("assign", "mute", "hold", "resolve", "merge")})
 
     def get_changes(self, user: Any) -> Mapping[str, object]:
-        """Return the new values of the groups' fields. Not available for "merge"."""
+        """Return the field values that the chosen action sets on each group. Do not call this for "merge"."""
         changes: dict[str, Mapping[str, object]] = {
             "assign": {"owner": user.get_username()},
             "mute": {"muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS["1h"]},

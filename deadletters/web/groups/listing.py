@@ -1,4 +1,11 @@
-"""The group list, and the actions on the groups that are selected in it."""
+"""The list of failure groups, and the actions on the groups that a user selects in it.
+
+`group_list` renders the list, and the open page polls `refresh_rows` to keep its rows up to date. `bulk_triage` applies
+an action to the selected groups, or redirects to `merge`.
+
+A selection includes the `row_version` that the user saw for each group. If a group has changed since then, the
+selection is *stale*, and the whole action is rejected with 409.
+"""
 
 import re
 from dataclasses import replace
@@ -40,14 +47,16 @@ from deadletters.web.common.sources import check_source_param, get_source_filter
 from deadletters.web.groups.forms import EFFECTS, BulkTriageForm, MergeForm, SeenGroup
 
 NEW_GROUPS_CAP = 100
+"""The limit when counting the groups that have appeared since the list was loaded."""
 
+# One UUID without hyphens. The `ids` query parameter consists of such IDs, with no separator between them.
 _HEX_ID = re.compile("[0-9a-f]{32}")
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def group_list(request: HttpRequest) -> HttpResponse:
-    """Show a page of groups, or of letter counts by message type. An invalid filter gets a 400 response."""
+    """Show a page of groups, or of letter counts by message type. Respond with 400 if the filter is invalid."""
     is_fragment = wants_fragment(request)
     template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
     now = timezone.now()
@@ -66,9 +75,11 @@ def group_list(request: HttpRequest) -> HttpResponse:
         context["sorts"] = {name: GROUP_SORTS[name] for name in TYPE_SORTS}
     else:
         if not is_fragment:
+            # The list marks the groups that have appeared or regressed since the previous visit as unread.
             visits.record_visit(request.session)
             context["suggestions"] = listing.get_suggestions()
         page = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
+        # `add_shares` adds to each row how many of its letters need attention, or else are left to automation.
         context["page"] = replace(page, rows=group_rows.add_shares(page.rows, now=now, source=filters.source_table))
     query = filters.query(after=str(filters.after or ""))
     page_url = f"{request.path}?{query}" if query else request.path
@@ -76,7 +87,10 @@ def group_list(request: HttpRequest) -> HttpResponse:
 
 
 def _check_ids_param(value: str) -> str:
-    """Accept the concatenated hexadecimal IDs of at most one page of groups."""
+    """Validate the `ids` query parameter. Return an error message, or "" if the value is valid.
+
+    A valid value is the concatenated hexadecimal IDs of at most one page of groups.
+    """
     leftover_text, id_count = _HEX_ID.subn("", value)
     if leftover_text or id_count > max(SIZES):
         return _("must be the IDs of the groups on one page")
@@ -88,6 +102,7 @@ def _get_requested_ids(request: HttpRequest) -> list[UUID]:
 
 
 def _count_new_groups(request: HttpRequest) -> int:
+    """Count the groups that have appeared or regressed after the time in the `since` parameter, if it is given."""
     since = request.GET.get("since")
     source = get_source_filter(request).source_table
     return lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0
@@ -98,7 +113,10 @@ def _count_new_groups(request: HttpRequest) -> int:
 @allow_params(ids=_check_ids_param, since=check_timestamp, source=check_source_param)
 @skip_unchanged(lambda request: (get_groups_state(_get_requested_ids(request)), _count_new_groups(request)))
 def refresh_rows(request: HttpRequest) -> HttpResponse:
-    """Return the current rows of a page in their old order, and the number of groups that appeared after `since`."""
+    """Render the up-to-date rows of the groups in the `ids` parameter, for a poll of the group list.
+
+    The rows keep the order of `ids`. Groups that have appeared after the time in `since` are only counted.
+    """
     if not wants_fragment(request):
         return redirect("deadletters:group_list")
     now = timezone.now()
@@ -120,7 +138,11 @@ def refresh_rows(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def bulk_triage(request: HttpRequest) -> HttpResponse:
-    """Apply one action to all selected groups, or to none of them (409) if any has changed."""
+    """Apply one action to all the selected groups, in one transaction.
+
+    If any group has changed since the user loaded the list, change none of them and respond with 409. The "merge"
+    action only redirects to its confirmation page.
+    """
     back_url = get_referring_page(request, "deadletters:group_list")
     form = BulkTriageForm(request.POST)
     if not form.is_valid():
@@ -134,10 +156,11 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
     changes = form.get_changes(request.user)
     changed_count = 0
     stale_ids: list[UUID] = []
-    cancellation = Cancellation()
+    cancellation = Cancellation()  # Collects the queued recoveries that holding the groups cancels.
     with transaction.atomic():
         regrouping.lock_grouping()
-        # Newest first, because a hold can spread to a newer group, whose version would then look stale.
+        # Change the newest group first. Holding an older group can also hold a newer one (see `shared_holds`), and the
+        # submitted `row_version` of the newer group would then look stale.
         groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection]).order_by("-first_seen_at")
         positions = {pk: position for position, pk in enumerate(groups.values_list("pk", flat=True))}
         for seen in sorted(selection, key=lambda seen: positions.get(seen.id, 0)):
@@ -168,7 +191,7 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params(ids=_check_ids_param)
 def merge(request: HttpRequest) -> HttpResponse:
-    """Ask which of the groups in `ids` to keep, then merge the others into it."""
+    """Ask which of the groups in the `ids` parameter to keep. On POST, merge the other groups into that one."""
     group_ids = _get_requested_ids(request)
     groups = list(FailureGroup.objects.filter(pk__in=group_ids).order_by("-letters", "pk"))
     services.authorize_groups(request.user, permissions.TRIAGE, [group.pk for group in groups])
@@ -196,15 +219,17 @@ def merge(request: HttpRequest) -> HttpResponse:
 
 
 def _find_stale_ids(selection: list[SeenGroup]) -> list[UUID]:
-    """Return the groups that were changed or merged."""
+    """Return the IDs of the selected groups that have been changed or merged since the user saw them."""
     groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection])
     versions = dict(groups.values_list("pk", "row_version"))
     return [seen.id for seen in selection if versions.get(seen.id) != seen.row_version]
 
 
 def _reject_stale(request: HttpRequest, group_ids: list[UUID], back_url: str) -> HttpResponse:
+    """Respond with 409, and show the current state of the groups that have changed."""
     now = timezone.now()
-    current_ids = {group.pk for group in lookup.get_groups_by_id(group_ids).values()}  # Follows merges.
+    # For the ID of a merged group, the lookup returns the group that it was merged into.
+    current_ids = {group.pk for group in lookup.get_groups_by_id(group_ids).values()}
     rows = group_rows.build_rows(lookup.get_groups_with_notes(sorted(current_ids)), now=now)
     message = _("These groups changed after you loaded the page. Review them and try again.")
     return _reject(request, message, HTTPStatus.CONFLICT, back_url=back_url, rows=rows, now=now, source="")

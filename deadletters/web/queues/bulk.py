@@ -1,4 +1,9 @@
-"""Run or dead-letter many queued messages: a confirmation, and then one request for each batch."""
+"""The views that run or dead-letter many queued messages at once.
+
+`confirm` determines the selected messages, and shows a confirmation page. The page submits them to `apply` as a signed
+token (a `bulk.Selection`). Each request to `apply` processes one batch, and responds with a new token for the remaining
+messages, until none are left.
+"""
 
 from datetime import datetime
 from typing import Any
@@ -31,7 +36,10 @@ FORMS = {bulk.RUN_NOW: BulkMessagesForm, bulk.DEAD_LETTER: BulkDeadLetterForm}
 @require_permission(*bulk.PERMISSIONS.values())
 @require_POST
 def confirm(request: HttpRequest, source: str) -> HttpResponse:
-    """Fix the selection, and show what the action will do."""
+    """Determine the selected messages, and show a confirmation page with the action's effects. Nothing is changed.
+
+    The selection is either the checked rows, or all the messages that match the list's filter at this moment.
+    """
     form = SelectMessagesForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, " ".join(map(str, form.non_field_errors())) or _("The selection is invalid."))
@@ -48,6 +56,7 @@ def confirm(request: HttpRequest, source: str) -> HttpResponse:
         "form": FORMS[selection.action](initial={"selection": selection.sign()}),
         "preview": preview,
         "selected": get_messages(selection.source, preview.messages.ids),
+        # The other messages that can run once the selected ones are out of their way.
         "released": get_messages(selection.source, preview.effects.released.ids),
         "cancel_url": f"{reverse('deadletters:message_list', args=[source])}?{filters.query()}",
     }
@@ -57,7 +66,11 @@ def confirm(request: HttpRequest, source: str) -> HttpResponse:
 @require_permission(*bulk.PERMISSIONS.values())
 @require_POST
 def apply(request: HttpRequest) -> HttpResponse:
-    """Act on one batch. While messages remain, show the progress, with a form that htmx submits at once."""
+    """Apply the confirmed action to the next batch of the selected messages.
+
+    If messages remain, render a progress page whose form htmx submits at once, to process the next batch. After the
+    last batch, redirect with a summary of the results.
+    """
     try:
         selection = bulk.Selection.unsign(request.POST.get("selection", ""))
     except ValidationError as error:
@@ -69,7 +82,7 @@ def apply(request: HttpRequest) -> HttpResponse:
 
     reason = form.cleaned_data["reason"]
     selection = bulk.apply(selection, user=request.user, reason=reason)
-    if selection.positions:
+    if selection.positions:  # The queue positions of the messages that remain.
         context = _get_context(selection) | {"token": selection.sign(), "reason": reason}
         template = "_bulk_progress.html" if wants_fragment(request) else "bulk_progress.html"
         return render(request, f"deadletters/queues/{template}", context)
@@ -96,6 +109,7 @@ def _get_context(selection: bulk.Selection) -> dict[str, Any]:
 
 
 def _describe_result(selection: bulk.Selection) -> str:
+    """Return the summary of a finished action: how many messages it has changed, held and skipped."""
     changed = selection.changed
     if selection.action == bulk.DEAD_LETTER:
         summary = ngettext("Dead-lettered %(count)s message.", "Dead-lettered %(count)s messages.", changed)
@@ -123,10 +137,16 @@ def _describe_result(selection: bulk.Selection) -> str:
 
 
 def _get_result_url(selection: bulk.Selection) -> str:
-    """Return the list of the new letters, from which a mistake can be recovered, or else the queue."""
+    """Return the URL to redirect to after the last batch.
+
+    If the action has made or held dead letters, this is the list of those letters, where the user can recover any that
+    were selected by mistake. Otherwise it is the queue's list of messages.
+    """
     source = SHORT_NAMES[selection.source]
     has_letters = selection.action == bulk.DEAD_LETTER and (selection.changed or selection.held)
     if not has_letters:
         return reverse("deadletters:message_list", args=[source])
-    cause = "" if selection.held else "operator"  # A message that failed by itself keeps its own cause.
+    # `held` counts the messages that had already failed by themselves. Their letters have another cause than
+    # "operator", so a filter by cause would hide them.
+    cause = "" if selection.held else "operator"
     return get_list_url(LetterFilter(status="held", cause=cause, source=source, since=selection.selected_at))

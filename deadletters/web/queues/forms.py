@@ -24,11 +24,11 @@ PAUSE_SCOPES = {
     "outbox": (Source.OUTBOX, PauseKind.SOURCE, _("The whole outbox")),
     "perspectives": (Source.PERSPECTIVE, PauseKind.SOURCE, _("All perspectives")),
 }
-"""(source, kind, label) by the value of the form's `scope` field."""
+"""The choices of `PauseForm.scope`. Each value maps to the queue to pause, the kind of pause and a label."""
 
 
 class PauseForm(ActionForm):
-    """Pause a whole source, or one of its message types, destinations or perspectives."""
+    """Pause a whole queue, or one of its message types, destinations or perspectives."""
 
     scope = forms.ChoiceField(
         label=_("Scope"), choices={value: label for value, (_source, _kind, label) in PAUSE_SCOPES.items()}
@@ -48,9 +48,14 @@ class PauseForm(ActionForm):
     reason = ReasonField()
 
     def limit_scopes(self, allowed: AllowedSources) -> None:
-        """Offer only the scopes that the user may pause. The service decides about a destination by its name."""
+        """Remove the choices of `scope` that the user may not pause.
+
+        `allowed` is the set of sources for which the user has the triage permission. The choice "destination" stays if
+        that set is not empty. Its permission depends on the destination's name, so the service checks it on submission.
+        """
         field: Any = self.fields["scope"]
-        queues = {Source.OUTBOX, *list_shown_queues()}  # Recoveries can be paused in the outbox.
+        # The outbox is offered even if the project does not use it, because it also carries recoveries.
+        queues = {Source.OUTBOX, *list_shown_queues()}
         choices = []
         for value, (source, kind, label) in PAUSE_SCOPES.items():
             if source not in queues:
@@ -75,7 +80,11 @@ class PauseForm(ActionForm):
 
 
 class UnblockForm(forms.Form):
-    """A stream, and the dead letter that the user saw blocking it."""
+    """Let a stream continue without the dead letter that blocks it.
+
+    `letter` is the blocking letter that the user saw. `confirmed` is set once the user has seen the queued messages
+    that would then run.
+    """
 
     queue = forms.CharField(required=False, strip=False)
     stream = forms.UUIDField()
@@ -85,20 +94,27 @@ class UnblockForm(forms.Form):
 
 
 class RetryDestinationForm(forms.Form):
-    """The name of an unreachable destination."""
+    """Retry an unreachable outbox destination now. `name` is the name of the destination."""
 
     name = forms.CharField(strip=False)
 
 
 class RetireForm(ActionForm):
-    """Retire a missing subscription. A salted digest identifies it, because its names may be masked."""
+    """Retire a subscription that is stored in the database, but is missing from the running code.
+
+    The subscription's names may contain a secret, so the form identifies it by a salted hash, `digest`.
+    """
 
     digest = forms.CharField(widget=forms.HiddenInput)
     reason = ReasonField()
 
 
 class MessageActionForm(ActionForm):
-    """An action on a queued message. `digest` is the `QueuedMessage.digest` that the user saw."""
+    """Run, stop or dead-letter one queued message.
+
+    `digest` is the value of `QueuedMessage.digest` when the page was loaded. The view compares it with the current
+    value, to detect that the message has since been stopped, restarted or recovered.
+    """
 
     digest = forms.CharField(widget=forms.HiddenInput)
     reason = ReasonField()
@@ -111,7 +127,7 @@ class DeadLetterForm(MessageActionForm):
 
 
 class MessageIdsField(forms.Field):
-    """The IDs of the checked rows."""
+    """The IDs of the messages whose checkboxes the user has ticked in the list."""
 
     widget = forms.MultipleHiddenInput
 
@@ -120,7 +136,11 @@ class MessageIdsField(forms.Field):
 
 
 class SelectMessagesForm(forms.Form):
-    """An action, and either the checked messages or everything that matches `filter`, the list's query string."""
+    """Choose a bulk action, and the queued messages to apply it to.
+
+    Depending on `scope`, those are either the ticked messages (`message`), or all the messages that match `filter`,
+    which is the query string of the message list.
+    """
 
     action = forms.ChoiceField(choices={name: name for name in PERMISSIONS})
     scope = forms.ChoiceField(choices={name: name for name in (SELECTED, MATCHING)})
@@ -133,7 +153,10 @@ class SelectMessagesForm(forms.Form):
 
 
 class BulkMessagesForm(ActionForm):
-    """Confirms or continues an action on many messages. `selection` is the token of a `bulk.Selection`."""
+    """Confirm a bulk action on queued messages, or continue it with the next batch.
+
+    `selection` is a signed token that contains the action and the remaining messages. See `bulk.Selection`.
+    """
 
     selection = forms.CharField(widget=forms.HiddenInput)
     reason = ReasonField()

@@ -1,6 +1,9 @@
 """Pages and actions for the messages that are still in a queue.
 
-The `source` argument of each view is a short name such as "inbox".
+An operator can run a message now, stop it, or turn it into a dead letter. All three actions go through `_apply`.
+
+The `source` argument of each view is the short name of a queue, such as "inbox". `SOURCES` maps it to the table name
+that the services expect.
 """
 
 from collections.abc import Callable, Mapping
@@ -42,6 +45,7 @@ FILTERS: Mapping[str, type[MessageFilter]] = {
 }
 FORMS = {"run_now": MessageActionForm, "stop": MessageActionForm, "dead_letter": DeadLetterForm}
 
+# The text to show for each result of `services.run_now` and `services.stop`.
 SUCCESS_MESSAGES: Mapping[object, Any] = {
     RunNowResult.DUE: gettext_lazy("The message is due now."),
     RunNowResult.WAITING: gettext_lazy("The message was already due. The workers have been notified."),
@@ -57,7 +61,7 @@ CONFLICT_MESSAGES: Mapping[object, Any] = {
 @require_permission(permissions.VIEW)
 @require_safe
 def message_list(request: HttpRequest, source: str) -> HttpResponse:
-    """List a source's messages, earliest due first."""
+    """List the messages of one queue, ordered by the time at which they are due."""
     context = bind_filter_form(request, FILTERS[source]) | {"source": source, "table": SOURCES[source]}
     if filters := context.get("filters"):
         page = get_page(SOURCES[source], filters)
@@ -68,7 +72,11 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
 
 
 def _may_act(request: HttpRequest, permission: str, source: str) -> bool:
-    """Return True if the user may act on some messages of a queue. The outbox has the recoveries of every source."""
+    """Return True if the user has `permission` for at least some of the queue's messages.
+
+    Permissions can be limited to some sources. The outbox also carries the recoveries of other sources, so a permission
+    for any source counts there.
+    """
     allowed = get_allowed_sources(request.user, permission)
     return bool(allowed) if source == "outbox" else SOURCES[source] in allowed
 
@@ -77,45 +85,49 @@ def _may_act(request: HttpRequest, permission: str, source: str) -> bool:
 @require_safe
 @allow_params()
 def detail(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Show a message. A poll sends the version that it has, and gets 204 if that is current."""
+    """Show a queued message. A poll gets 204 if its `X-Version` header shows that nothing has changed."""
     return _render_message(request, source, message_id)
 
 
 @require_permission(permissions.RECOVER)
 @require_POST
 def run_now(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Make a delayed or stopped message due."""
+    """Make a delayed or stopped message due now, so that a worker runs it."""
     return _apply(request, source, message_id, "run_now", services.run_now)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Keep a message waiting until a user runs it."""
+    """Stop a message, so that it stays in its queue and is not run until an operator chooses Run now."""
     return _apply(request, source, message_id, "stop", services.stop)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Dead-letter a message and redirect to its letter."""
+    """Turn a queued message into a dead letter, and redirect to that letter."""
     return _apply(request, source, message_id, "dead_letter", services.dead_letter)
 
 
 def _apply(
     request: HttpRequest, source: str, message_id: UUID, action: str, service: Callable[..., object]
 ) -> HttpResponse:
-    """Call a service. Answer 409 if the message has left the queue, or has been stopped, restarted or recovered."""
+    """Validate the form of `action`, call `service` for the message, and respond with the result.
+
+    Respond with 409 if, since the page was loaded, the message has left the queue or has been stopped, restarted or
+    recovered. The form's `digest` detects those last three changes.
+    """
     form = FORMS[action](request.POST, auto_id=f"{action}_%s")
     try:
         message = get_message(SOURCES[source], message_id).message
         if form.is_valid() and form.cleaned_data["digest"] != message.digest:
             state = _("Stopped") if message.is_stopped else _("Queued again")
             form.add_conflict([FieldChange(_("State"), None, state)], digest=message.digest)
-        if form.is_valid():
+        if form.is_valid():  # Checked again, because a conflict makes the form invalid.
             reason = form.cleaned_data["reason"]
             result = service(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason)
-            if isinstance(result, UUID):
+            if isinstance(result, UUID):  # `services.dead_letter` returns the ID of the letter.
                 messages.success(request, _("Dead-lettered the message."))
                 return redirect("deadletters:letter_detail", result)
             if result not in CONFLICT_MESSAGES:
@@ -137,7 +149,10 @@ def _render_message(
     *,
     status: HTTPStatus = HTTPStatus.OK,
 ) -> HttpResponse:
-    """Render a queued message, or what is known about a message that has left the queue."""
+    """Render the page of a message. If the message has left the queue, show its history and its letter, if any.
+
+    `bound_forms` has the rejected form, by action name, to show with its errors.
+    """
     is_poll = wants_fragment(request) and "X-Version" in request.headers
     history = timeline.for_message(message_id)
     context: dict[str, Any] = {
@@ -162,9 +177,11 @@ def _render_message(
             status = HTTPStatus.NOT_FOUND
     else:
         message = details.message
-        # The lease expiry is left out, because it is renewed while nothing else changes.
+        # `version` is a hash of the values that the page shows, so that a poll can skip an unchanged page. It leaves
+        # out the lease expiry, because a worker keeps renewing its lease while nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
         obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
+        # `effects` says what dead-lettering this message would do to hooks and to the rest of its stream.
         facts = list(select_facts(SOURCES[source], get_queued(SOURCES[source]).filter(pk=message_id)))
         effects = get_effects(SOURCES[source], facts, makes_letters=True)
         version = get_digest(progress, obstacles, message.behind_until, message.event, effects)

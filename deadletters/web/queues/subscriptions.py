@@ -1,4 +1,8 @@
-"""The page that confirms the retirement of missing subscriptions."""
+"""The page on which an operator retires missing subscriptions.
+
+A subscription connects a perspective to the events that it reads. It is *missing* if it is stored in the database, but
+the running code no longer has it. See `queues.perspectives.missing`.
+"""
 
 from http import HTTPStatus
 
@@ -22,7 +26,11 @@ from queues.perspectives.missing import find_missing_everywhere
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params()
 def retire(request: HttpRequest) -> HttpResponse:
-    """Say what retiring each missing subscription does, or retire one. Answers 409 if it is no longer missing."""
+    """List the missing subscriptions with the effects of retiring each. On POST, retire the submitted one.
+
+    Respond with 409 if the submitted subscription is no longer missing.
+    """
+    # The names of a subscription may contain a secret, so its form identifies it by a salted hash instead.
     missing = {
         get_digest(get_sort_salt(), subscription.key, subscription.type): subscription
         for subscription in find_missing_everywhere()

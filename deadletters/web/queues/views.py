@@ -1,6 +1,10 @@
-"""Pages and actions for the queues as a whole: depths, pauses, blocked streams, destinations and workers.
+"""Pages and actions for the queues as a whole: message counts, pauses, blocked streams, destinations and workers.
 
-Each page polls its own URL, and htmx then gets only the section that changes.
+Each page keeps itself up to date by polling its own URL with htmx. For a poll, `_render` returns only the part of the
+page that changes.
+
+In this module, a *source* is one of the built-in queues, and its *depth* is its number of messages. A *lane* is the
+part of a queue that has one message type, destination or perspective.
 """
 
 from functools import partial
@@ -40,14 +44,17 @@ from queues.store.controls import database_now
 @require_safe
 @allow_params()
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show each source's messages by state, the active pauses, and problems with workers and destinations."""
+    """Show each queue's message counts by state, the active pauses, and problems with workers and destinations."""
     return _render_overview(request)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def pause(request: HttpRequest) -> HttpResponse:
-    """Pause a source, type, destination or perspective. Answers 409 if the user has already paused it."""
+    """Pause a whole queue, or one message type, destination or perspective.
+
+    Respond with 409 if this user has already paused it.
+    """
     form = PauseForm(request.POST)
     if form.is_valid():
         data = form.cleaned_data
@@ -75,7 +82,10 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_POST
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
-    """End a pause, and the earlier ones of the same scope. Answers 409 if it has already ended."""
+    """End the pause `pause_id`, and any earlier pauses of the same queue, message type, destination or perspective.
+
+    Respond with 409 if that pause has already ended.
+    """
     try:
         message = pauses.resume_shown(newest_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
     except SourcePause.DoesNotExist:
@@ -88,7 +98,11 @@ def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
 def _render_overview(
     request: HttpRequest, *, form: PauseForm | None = None, conflict: str = "", status: HTTPStatus = HTTPStatus.OK
 ) -> HttpResponse:
-    """Render the overview. Each section has its own timeout, so a slow queue does not hide the others."""
+    """Render the overview of the queues. `form` is a rejected pause form, and `conflict` is an error to show.
+
+    `load_section` gives the queries of each section their own timeout, so that one slow queue does not hide the others.
+    The `value` of a section is None if its queries failed.
+    """
     now = database_now()
     totals = load_section("queue totals", stats.get_depths)
     active_pauses = load_section("pauses", partial(pause_queries.summarize, now))
@@ -135,16 +149,17 @@ def _render_overview(
 @require_permission(permissions.VIEW)
 @require_safe
 def blocked_stream_list(request: HttpRequest) -> HttpResponse:
-    """List the streams that wait for a dead letter."""
+    """List the streams whose messages cannot run, because an earlier message has become a dead letter."""
     return _render_streams(request)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def unblock_stream(request: HttpRequest) -> HttpResponse:
-    """Let a stream continue without its dead letter. Answers 409 if that letter no longer blocks it.
+    """Let a stream continue without the dead letter that blocks it.
 
-    If queued messages would then run, the user first confirms on a page that names them.
+    If queued messages would then run, first show a confirmation page that lists them. Respond with 409 if the submitted
+    letter no longer blocks the stream.
     """
     form = UnblockForm(request.POST)
     if not form.is_valid():
@@ -185,7 +200,7 @@ def destination_list(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def retry_destination(request: HttpRequest) -> HttpResponse:
-    """Retry an unreachable destination now. Answers 409 if it is no longer unreachable."""
+    """Retry an unreachable destination now. Respond with 409 if it is no longer unreachable."""
     form = RetryDestinationForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The destination name is invalid. Nothing was changed."))
@@ -226,7 +241,10 @@ def worker_list(request: HttpRequest) -> HttpResponse:
 def _render(
     request: HttpRequest, template: str, context: dict[str, Any], status: HTTPStatus = HTTPStatus.OK
 ) -> HttpResponse:
-    """Render a page, or for a poll its section, whose template has the same name with a leading underscore."""
+    """Render a whole page or, for an htmx poll, only the part of the page that changes.
+
+    The template of that part has a leading underscore: "_workers.html" belongs to "workers.html".
+    """
     prefix = "_" if wants_fragment(request) else ""
     context |= {"can_triage": request.user.has_perm(permissions.TRIAGE), "now": database_now()}
     return render(request, f"deadletters/queues/{prefix}{template}", context, status=status)

@@ -1,4 +1,8 @@
-"""Create, start, pause, resume and stop a recovery run."""
+"""The views that create, start, pause, resume and stop a recovery run.
+
+Recovering many letters takes two steps. `create` prepares a run and redirects to its *review*, the page that previews
+the letters. The user confirms there, which calls `start`. `change_state` handles the run's other buttons.
+"""
 
 from http import HTTPStatus
 from uuid import UUID
@@ -43,6 +47,7 @@ def create(request: HttpRequest) -> HttpResponse:
             title=_("No recovery run was created"),
             back_url=get_referring_page(request, "deadletters:letter_list"),
         )
+    # The review warns the user if the filter now matches more letters than the list showed.
     remember_growth(request, run_id, selection.measure_growth(request, scope))
     return redirect("deadletters:run_detail", run_id)
 
@@ -52,8 +57,8 @@ def create(request: HttpRequest) -> HttpResponse:
 def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Start a prepared run with the options of `StartForm`.
 
-    Return 409 if the review is outdated: the run has been started or discarded, its patch or destination has changed,
-    or a note has been added.
+    Respond with 409 if anything has changed since the user loaded the review page: the run has been started or
+    discarded, its JSON Patch or destination has changed, or a note has been added.
     """
     run = get_object_or_404(RecoveryRun, pk=run_id)
     if not run.awaits_start:
@@ -87,7 +92,10 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Pause, resume, stop or discard a run, or end its wait. Return 409 if its state no longer allows that."""
+    """Pause, resume, stop or discard a run, or make a waiting run continue now ("end_wait").
+
+    The POST field `action` names the button. Respond with 409 if the run's state no longer allows the action.
+    """
     form = RunActionForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("Unknown action, or the comment is too long. Nothing was changed."))
@@ -124,6 +132,6 @@ def _describe_state_change(action: str, run: RecoveryRun) -> str:
         return _("Ended the wait.")
     if action == "discard":
         return _("Discarded the run. Nothing was sent.")
-    if run.has_gate and not run.has_ended:
+    if run.has_gate and not run.has_ended:  # `has_gate` identifies a run that the recovery policies started.
         return _("Stopped the run. Its letters are held until you release or recover them.")
     return _("Stopped the run.")

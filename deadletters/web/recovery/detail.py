@@ -1,4 +1,8 @@
-"""The page of one run, which shows the review until the run is started, and then the progress."""
+"""The page of one recovery run.
+
+Until the run is started, the page shows its *review*: a preview of the letters, their notes and the start form.
+Afterwards it shows the run's progress. The modules `review` and `progress` build the template context.
+"""
 
 from http import HTTPStatus
 from uuid import UUID
@@ -30,7 +34,10 @@ from deadletters.web.recovery.review import get_preview_context, get_review_cont
 @require_permission(permissions.VIEW)
 @require_safe
 def detail(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Show a run's review or its progress. htmx also requests a page of the notes here, and polls the progress."""
+    """Show a run's review if the run has not been started, and otherwise its progress.
+
+    The same URL serves two htmx requests: one for another page of the review's notes, and the poll for the progress.
+    """
     run = get_object_or_404(RecoveryRun, pk=run_id)
     try:
         filters = RunPageFilter.parse(request.GET)
@@ -46,7 +53,8 @@ def detail(request: HttpRequest, run_id: UUID) -> HttpResponse:
 
 def _answer_poll(request: HttpRequest, run: RecoveryRun, filters: RunPageFilter) -> HttpResponse:
     """Render the progress, or return 204 if the `X-Version` header shows that the browser has the current version."""
-    if run.awaits_start:  # A worker has selected the letters since the page was loaded, so the review is ready.
+    # The page of a large run polls while a worker selects its letters. Once that is done, load the review.
+    if run.awaits_start:
         return HttpResponseClientRedirect(run.get_absolute_url())
     run_status = load_status(run)
     if request.headers["X-Version"] == run_status["version"]:
@@ -59,7 +67,10 @@ def _answer_poll(request: HttpRequest, run: RecoveryRun, filters: RunPageFilter)
 @require_safe
 @allow_params()
 def preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Show the preview, which the review of a large run loads separately. Without htmx, show the whole review."""
+    """Render the preview of a run's letters, which the review page of a large run loads in a separate htmx request.
+
+    A request without htmx gets the whole review page, including the preview.
+    """
     run = get_object_or_404(RecoveryRun, pk=run_id)
     if wants_fragment(request):
         context = {"run": run, "progress": load_status(run)["progress"], **get_preview_context(run)}
@@ -107,7 +118,7 @@ def render_state_conflict(request: HttpRequest, run: RecoveryRun) -> HttpRespons
 
 
 def get_group(run: RecoveryRun) -> FailureGroup | None:
-    """Return the group that the run was created for, by id or by fingerprint."""
+    """Return the failure group whose letters the run recovers, or None if the run was not created for one group."""
     if run.group_id:
         return lookup.get_groups_by_id([run.group_id]).get(run.group_id)
     fingerprint = get_scope_fingerprint(run.scope)

@@ -1,4 +1,8 @@
-"""Forms that start a recovery run and set its patch."""
+"""Forms that start and control a recovery run, set its JSON Patch, and pause or resume all recovery.
+
+`StartForm` produces the run's `Plan`, which says how fast the run sends letters and when it stops.
+`deadletters.recovery.plan` documents each option. A *canary* is a letter that the run sends first, as a trial.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -18,7 +22,7 @@ from deadletters.triage.queues.pauses import MAX_REASON_LENGTH
 from deadletters.web.common.forms import NOTES_NOT_LOADED, ActionForm, NoteCheckingForm, VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
-"""To start a larger run, the user has to type its number of letters."""
+"""To start a run with more letters than this, the user has to confirm by typing their number."""
 
 PRESETS = {
     "standard": Plan(),
@@ -38,7 +42,10 @@ PRESET_DESCRIPTIONS = {
 
 
 class StartForm(VersionedActionForm, NoteCheckingForm):
-    """A preset, and advanced fields that override it unless they are blank."""
+    """The options with which an operator starts a recovery run. `get_plan` converts them to a `Plan`.
+
+    The user chooses one of `PRESETS`. Each field in `ADVANCED` that is not blank overrides the preset's value.
+    """
 
     preset = forms.ChoiceField(
         label=_("Pace"), choices=PRESET_LABELS, initial="standard", required=False, widget=forms.RadioSelect
@@ -131,6 +138,8 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         super().__init__(*args, **kwargs)
         sources = run.sources or ()
         connectors = load_all_connectors()
+        # The template reads these two attributes. `has_workers` is true if a source reports from its own workers, which
+        # can refuse a task's arguments. `is_routable` is true if the user can choose another destination.
         self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
         self.is_routable = len(sources) == 1 and sources[0] in connectors and connectors[sources[0]].supports_edits
         self.fields["count"].initial = letter_count
@@ -139,6 +148,11 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
             self.fields["count"] = forms.IntegerField(label=label)
 
     def set_run_notes(self, notes: RunNotes | None) -> None:
+        """Tell the form which notes the page shows. `notes` is None if loading them failed.
+
+        The form remembers the newest note, so that `NoteCheckingForm` can reject the submission if another note is
+        added. The label of `skip_noted` gets the number of letters that have notes.
+        """
         self.initial["latest_note"] = notes.latest_id if notes else NOTES_NOT_LOADED
         if notes:
             label = ngettext("Skip %(count)s letter with a note", "Skip %(count)s letters with notes", notes.total)
@@ -146,7 +160,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
     @property
     def presets(self) -> list[tuple[Any, str]]:
-        """(radio button, description) for each preset."""
+        """A (radio button, description) pair for each preset."""
         return [(radio, str(PRESET_DESCRIPTIONS[radio.data["value"]])) for radio in self["preset"]]
 
     @property
@@ -160,6 +174,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     def get_plan(self) -> Plan:
         """Return the plan of a valid form. Raises `ValidationError` for a value that `Plan` rejects."""
         overrides = {name: self.cleaned_data[name] for name in self.ADVANCED if self.cleaned_data[name] is not None}
+        # The form uses 0 for "no limit", whereas `Plan` uses None.
         for name in ("rate", "stop_failures"):
             if overrides.get(name) == 0:
                 overrides[name] = None
@@ -177,7 +192,10 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
 
 
 class RunActionForm(forms.Form):
-    """The buttons that control a run. `seen_at` is when the page showed the wait that the user ends."""
+    """The submission of a button that pauses, resumes, stops or discards a run, or ends its wait.
+
+    `seen_at` is the time at which the page was rendered. With it, "end_wait" cannot end a wait that began later.
+    """
 
     action = forms.ChoiceField(choices=[(name, name) for name in ("pause", "resume", "end_wait", "stop", "discard")])
     seen_at = forms.DateTimeField(required=False)
@@ -185,7 +203,10 @@ class RunActionForm(forms.Form):
 
 
 class PatchForm(VersionedActionForm):
-    """A JSON Patch for the letters of a run. It is cleaned to a `Patch`, or to None for the Remove button."""
+    """A JSON Patch to apply to the payload of each letter in a run.
+
+    The `patch` field cleans to a `Patch`, or to None if the user has pressed Remove.
+    """
 
     patch = forms.CharField(
         label=_("JSON Patch"),
@@ -203,12 +224,16 @@ class PatchForm(VersionedActionForm):
 
 
 class PauseRecoveryForm(ActionForm):
-    """Pause the recovery of all the user's sources."""
+    """Pause the recovery of every source that the user may recover."""
 
     reason = ReasonField(label=_("Reason"), help_text=_("Shown on every page."), max_length=MAX_REASON_LENGTH)
 
 
 class ResumeRecoveryForm(forms.Form):
-    """The start of the newest pause that the page showed, so that a stale page cannot end a later pause."""
+    """Resume recovery after a pause.
+
+    `seen_at` is the start time of the newest pause that the page showed. With it, an outdated page cannot end a pause
+    that began later.
+    """
 
     seen_at = forms.DateTimeField(required=False)

@@ -16,7 +16,7 @@ from deadletters.web.common.polling import skip_unchanged
 
 
 def _get_poll_state(_request: HttpRequest) -> object:
-    """Return values that change whenever the list does."""
+    """Return values that change whenever the list of runs does, so that a poll can skip an unchanged list."""
     return get_letters_state(), get_runs_state()
 
 

@@ -1,4 +1,7 @@
-"""The page that sets a run's JSON Patch, which the run applies to the payload of each letter."""
+"""The page that sets a run's JSON Patch (RFC 6902), with which an operator corrects many payloads at once.
+
+The run applies the patch to the payload of each letter that it sends.
+"""
 
 from uuid import UUID
 
@@ -26,7 +29,11 @@ from queues.masking.text import mask_text
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params()
 def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Preview, save or remove the JSON Patch of a run that has not started. `step` names the pressed button."""
+    """Preview, save or remove the JSON Patch of a run that has not started.
+
+    The POST field `step` names the button that was pressed: "save" or "remove". Any other value shows a dry run of the
+    patch, and saves nothing.
+    """
     run = get_object_or_404(RecoveryRun, pk=run_id)
     authorize(request.user, permissions.EDIT_PAYLOAD, sources=run.sources)
     if not run.awaits_start:
@@ -50,7 +57,7 @@ def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
     except StaleChange:
         add_patch_conflict(form, run)
         return _render_patch(request, run, form)
-    except ValidationError:
+    except ValidationError:  # The run has been started or discarded in the meantime.
         return render_state_conflict(request, run)
     return redirect(run)
 
@@ -63,9 +70,10 @@ def _render_patch(
 
 
 def add_patch_conflict(form: VersionedActionForm, run: RecoveryRun) -> None:
-    """Reject an outdated form, and show the run's current patch and destination.
+    """Add a conflict error to a form whose run has changed since the page was loaded.
 
-    Those are the only options of a run that can change before its start.
+    The error lists who has set the run's patch, and the run's destination, because those are the only options that can
+    change before a run starts.
     """
     run.refresh_from_db()
     patch = _("Set by %(user)s") % {"user": run.patched_by} if run.patch else _("None")

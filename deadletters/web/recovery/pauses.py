@@ -1,4 +1,7 @@
-"""Pause and resume all recovery. Both actions return to the page on which their button was pressed."""
+"""The views that pause and resume all recovery, rather than a single run.
+
+Both redirect back to the page on which their button was pressed.
+"""
 
 from django.contrib import messages
 from django.core.exceptions import ValidationError
@@ -28,7 +31,7 @@ def pause(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def resume(request: HttpRequest) -> HttpResponse:
-    """End the pause of each `source`, or that of every source that the user may recover."""
+    """Resume recovery for the submitted `source` values or, if there are none, for all of the user's sources."""
     form = ResumeRecoveryForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, error_message(ValidationError(form.errors.as_data())))
@@ -42,6 +45,11 @@ def resume(request: HttpRequest) -> HttpResponse:
 
 
 def _report(request: HttpRequest, result: pausing.Result) -> HttpResponse:
+    """Show the result of a pause or resume as a message, and redirect to the previous page.
+
+    A pause cancels the recoveries that are still queued. The message is a warning if some could no longer be cancelled,
+    if an operator will have to start some again, or if the action changed nothing.
+    """
     is_complete = result.is_changed and not (result.withdrawals.too_late or result.withdrawals.need_attention)
     messages.add_message(request, messages.SUCCESS if is_complete else messages.WARNING, result.message)
     return redirect(get_referring_page(request, "deadletters:run_list"))

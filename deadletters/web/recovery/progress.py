@@ -1,4 +1,8 @@
-"""The context that describes a run's progress: its counts, its items and their results."""
+"""Build the template context that shows a run's progress: its counts, its items and their results.
+
+An *item* is one letter in the run. The page polls for changes, so the context is built in two steps. `load_status`
+makes the few queries that tell whether anything has changed, and `get_run_context` loads the rest.
+"""
 
 from datetime import datetime
 from typing import Any
@@ -27,11 +31,18 @@ from queues.store.controls import database_now
 from queues.workers import heartbeat
 
 MAX_LIVE_REASONS = 50_000
-"""The skip reasons of a run with more letters are not counted while it is running, because that reads all its items."""
+"""While a run with more letters than this is running, its page does not count the reasons why items were skipped.
+
+Counting them would read all the run's items for every update of the page.
+"""
 
 
 def load_status(run: RecoveryRun) -> dict[str, Any]:
-    """Return the part of the context that every poll needs. Its `version` changes whenever the page should."""
+    """Return the run's plan, its item counts and the reason why it waits, as part of the template context.
+
+    The "version" entry is a string that changes whenever the page needs an update. A poll compares it with the
+    browser's version before loading anything else.
+    """
     plan = runs.get_plan(run)
     counts = runs.count_items(run.pk)
     progress = Progress.for_run(run, counts, canary=plan.canary if plan else 0)
@@ -41,7 +52,8 @@ def load_status(run: RecoveryRun) -> dict[str, Any]:
     version_parts: list[object] = [run.state, run.row_version, is_build_missing, *counts.values()]
     seen_at = None
     if wait:
-        seen_at = database_now()  # The page's forms send this time back to `services.end_wait`.
+        # The page's forms submit this time, so that `services.end_wait` ends only a wait that the user has seen.
+        seen_at = database_now()
         version_parts.append(wait.kind)
         for time in (wait.until, wait.next_send_at, wait.due_at):
             if time:
@@ -57,7 +69,11 @@ def load_status(run: RecoveryRun) -> dict[str, Any]:
 
 
 def _is_build_missing(run: RecoveryRun, progress: Progress) -> bool:
-    """Return True if a run still has letters to retry on a build of this project that no live worker runs."""
+    """Return True if a run has letters left to retry on a particular build, but no live worker runs that build.
+
+    This applies only to the runs that retry letters after a deploy of this project. A run for the build of another
+    service has a `generation_source`, and is not checked.
+    """
     if not run.is_build_retry or run.generation_source:
         return False
     if progress.waiting + progress.in_flight == 0:
@@ -68,7 +84,10 @@ def _is_build_missing(run: RecoveryRun, progress: Progress) -> bool:
 def get_run_context(
     request: HttpRequest, run: RecoveryRun, status: dict[str, Any], filters: ItemFilter
 ) -> dict[str, Any]:
-    """Return the context of a run's page, including its review. `status` is the result of `load_status`."""
+    """Return the template context that a run's progress page and its review have in common.
+
+    `status` is the result of `load_status`.
+    """
     now = timezone.now()
     progress = status["progress"]
     context = {
@@ -90,6 +109,7 @@ def get_run_context(
         context["policy_url"] = _get_policy_url(request, run)
     if run.started_at and _can_estimate_end(status):
         plan = status["plan"]
+        # An automatic run may wait for a trial letter to succeed. If it did, measure from that success, `opened_at`.
         elapsed = (now - (run.opened_at or run.started_at)).total_seconds()
         context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
     if not progress.is_active:
@@ -98,7 +118,11 @@ def get_run_context(
 
 
 def _can_estimate_end(status: dict[str, Any]) -> bool:
-    """Return False if the run lacks its build, if recovery is paused, or if it waits with no letter left to send."""
+    """Return True if the time until the run ends can be estimated.
+
+    There is no estimate if no worker runs the build that the run needs, if recovery is paused, or if the run is waiting
+    and has no letters left to send.
+    """
     if status["is_build_missing"]:
         return False
     wait = status["wait"]
@@ -109,7 +133,10 @@ def _can_estimate_end(status: dict[str, Any]) -> bool:
 
 
 def _get_new_matches_context(run: RecoveryRun) -> dict[str, Any]:
-    """Return the number of letters that newly match the run's filter, and that filter's query string."""
+    """Return the template context for the letters that match the run's filter, but arrived too late to be in the run.
+
+    It has their number and the filter's query string. It is empty if there are no such letters.
+    """
     count = runs.count_new_matches(run)
     if not count:
         return {}
@@ -120,7 +147,11 @@ def _get_new_matches_context(run: RecoveryRun) -> dict[str, Any]:
 
 
 def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
-    """Return the URL of a new policy's form, filled in from a failed canary, or "" if the user could not save it."""
+    """Return the URL of the form that adds a recovery policy, or "" if the user may not add one for this run.
+
+    The page offers a policy after the run has stopped because its canaries (the letters that it tried first) failed. If
+    possible, the URL fills in the form with the group, source and task of one of those letters.
+    """
     allowed = get_allowed_sources(request.user, permissions.ADD_POLICY, permissions.RECOVER)
     canaries = run.items.filter(state__in=[*FAILED, ItemState.TIMED_OUT]).values("dead_letter_id")
     letters = DeadLetter.objects.filter(allowed.as_filter(), pk__in=canaries)
@@ -128,14 +159,18 @@ def _get_policy_url(request: HttpRequest, run: RecoveryRun) -> str:
     if letter is None:
         return reverse("deadletters:policy_add") if allowed.covers(run.sources) else ""
     group = lookup.get_by_fingerprint(letter.error_fingerprint or "")
-    if group is None or mask_text(letter.message_type) != letter.message_type:
+    if group is None or mask_text(letter.message_type) != letter.message_type:  # A URL must not contain a secret.
         return reverse("deadletters:policy_add")
     query = {"group": str(group.pk), "source": get_filter_value(letter.source_table), "type": letter.message_type}
     return reverse("deadletters:policy_add", query=query)
 
 
 def _get_items_context(run: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
-    """Return a page of the run's items, each with its letter's row and the error of its pending retry."""
+    """Return the template context for one page of the run's items.
+
+    Each entry of "items" is (item, list row of its letter, error). The error is None unless the item's recovery has
+    failed and is being retried.
+    """
     page = runs.list_items(run.pk, filters, failures_first=True)
     letter_ids = [item.dead_letter_id for item in page.rows]
     rows = {row.letter.pk: row for row in get_newest_rows(letter_ids, filters.size)}
@@ -148,13 +183,17 @@ def _get_items_context(run: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
 
 
 def _get_results_context(run: RecoveryRun, progress: Progress, now: datetime) -> dict[str, Any]:
-    """Return the details of the results so far. Each is queried only if the page can show it."""
+    """Return the template context for the run's results so far, such as its errors and its reasons for skipping items.
+
+    Each result is queried only if the page can show it in the run's current state.
+    """
     context: dict[str, Any] = {}
     is_stopping_or_ended = run.stop_reason or run.has_ended
     lacks_outcomes = progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)
     if is_stopping_or_ended and lacks_outcomes:
         context["has_queued_messages"] = runs.has_queued_messages(run)
     if progress.counts.get(ItemState.RECOVERED):
+        # The recovered letters whose task logged a warning during this run.
         warned = LetterFilter(status="recovered", logged_warning_in=str(run.pk))
         context["logged_warnings"] = count_letters(warned, now=now)
         context["logged_warnings_query"] = warned.query()

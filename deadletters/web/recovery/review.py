@@ -1,4 +1,8 @@
-"""The context of a run's review, where an operator reads the preview and the notes before starting the run."""
+"""Build the template context of a run's review, the page that an operator reads before starting the run.
+
+The review has three parts: a preview of the letters and of the risks of sending them, the notes that operators have
+left on those letters, and the start form.
+"""
 
 from collections import Counter
 from functools import cache
@@ -15,9 +19,9 @@ from deadletters.triage.groups.queries import lookup
 from deadletters.web.recovery.forms import StartForm
 
 MAX_INLINE_PREVIEW = 2_000
-"""The preview of a run with more letters loads after the page."""
+"""If a run has more letters than this, the browser loads its preview in a separate request."""
 MAX_RISK_NAMES = 5
-"""The preview shows up to this number of names, such as those of queues, for each risk."""
+"""How many names, such as those of the affected queues, the preview lists for each risk."""
 GROWTH_KEY = "deadletters_growth"
 """The session key of a list of [run id, growth] pairs. See `remember_growth`."""
 MAX_OPEN_REVIEWS = 5
@@ -25,10 +29,13 @@ MAX_OPEN_REVIEWS = 5
 
 
 def remember_growth(request: HttpRequest, run_id: UUID, growth: dict[str, int] | None) -> None:
-    """Let the review warn that the run's filter matches more letters than the user saw.
+    """Store in the session that the run's filter matches more letters than the user saw in the letter list.
 
-    `growth` is the result of `selection.measure_growth`. Django's messages cannot carry the warning, because the review
-    of a large run is shown only several requests later.
+    The review shows this *growth* as a warning. Django's messages framework cannot carry the warning, because the
+    review of a large run is shown only several requests later.
+
+    `growth` is the result of `selection.measure_growth`: the counts "shown", "total" and "added", or None if there is
+    nothing to warn about.
     """
     if growth:
         pairs = [*request.session.get(GROWTH_KEY, []), [str(run_id), growth]]
@@ -44,8 +51,12 @@ def get_review_context(
     form: StartForm | None,
     with_preview: bool,
 ) -> dict[str, Any]:
-    """Return the context that `recovery/review.html` needs in addition to that of `get_run_context`."""
-    # Unlike the preview, the notes never load after the page, because the start button is shown at once.
+    """Return the template context that `recovery/review.html` needs in addition to `progress.get_run_context`.
+
+    `form` is a rejected start form to show again, or None for a new form. `with_preview` includes the preview even if
+    the run has more than `MAX_INLINE_PREVIEW` letters.
+    """
+    # The notes are loaded with the page even for a large run, because the user can press the start button at once.
     notes = load_notes(run, notes_page)
     if form is None:
         # A run of only held letters would send nothing without `include_held`.
@@ -60,7 +71,8 @@ def get_review_context(
         "notes": notes,
         "group_notes": notes.on_groups if notes else None,
         "growth": growth_by_run.get(str(run.pk)),
-        # The template calls this function only if the run may have identical calls.
+        # A function, so that its query runs only if the template needs the result. The template needs it only if
+        # several letters may call the same task with the same arguments.
         "unconfirmed_sources": cache(lambda: services.describe_unconfirmed_calls(run)),
     }
     if with_preview or letter_count <= MAX_INLINE_PREVIEW:
@@ -71,7 +83,7 @@ def get_review_context(
 
 
 def get_preview_context(run: RecoveryRun) -> dict[str, Any]:
-    """Return the run's preview, with the failure groups to which `recovery/_preview.html` links."""
+    """Return the template context of a run's preview, including the failure groups that the preview links to."""
     preview = build_preview(run.pk)
     errors = preview.errors or ()
     shown_errors = errors[:MAX_BREAKDOWN_ROWS]
@@ -96,6 +108,7 @@ def get_preview_context(run: RecoveryRun) -> dict[str, Any]:
     return {
         "preview": preview,
         "group_counts": letters_by_group.most_common(),
+        # The number of letters whose error is not among the listed groups.
         "other_errors": sum(error.count for error in errors) - letters_by_group.total(),
         "risks": risks,
         "now": preview.now,
