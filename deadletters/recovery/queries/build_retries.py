@@ -1,4 +1,11 @@
-"""Find the letters to retry after a deploy, and summarise past build retries. See `build_retries.sql`."""
+"""Find the letters to retry after a deploy, and summarise past retries.
+
+A *build retry* is a run that retries the letters of one group on a newly deployed build, which may have fixed their
+error. `lifecycle/sql/recovery/build_retries.sql` has the rules that decide which letters are eligible.
+
+A build belongs either to one source, such as a connected service, or to this project. The source "" stands for this
+project. In the models, a build is called a *generation*.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -20,7 +27,10 @@ from queues.db import fetch_all
 
 
 def build_retry_letters(group_id: UUID, build: str, source: str = "") -> QuerySet[DeadLetter]:
-    """Return the letters of a group that are eligible for a retry on a build of a source or of the project."""
+    """Return the letters of a group that are eligible for a retry on `build`.
+
+    `source` is the source that runs the build, or "" for a build of this project.
+    """
     params = [group_id, build, source, conf().deploy_retry_days]
     eligible = RawSQL("SELECT * FROM deadletters_build_retry_letters(%s, %s, %s, %s, now())", params)
     return DeadLetter.objects.filter(dead_letter_id__in=eligible)
@@ -29,7 +39,17 @@ def build_retry_letters(group_id: UUID, build: str, source: str = "") -> QuerySe
 def build_retry_groups(
     build: str, after: UUID | None, limit: int, source: str = ""
 ) -> tuple[Sequence[UUID], UUID | None]:
-    """Scan `limit` groups in id order. Return those that need a build retry, and the next `after` (None at the end)."""
+    """Examine the next `limit` groups in ID order, and find those that have letters to retry on `build`.
+
+    Args:
+        build: The name of the deployed build.
+        after: The cursor from the previous call, or None to start at the first group.
+        limit: The number of groups to examine.
+        source: The source that runs the build, or "" for this project.
+
+    Returns:
+        The IDs of the groups that need a retry, and the cursor for the next call. The cursor is None at the end.
+    """
     sql = "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s, %s, %s)"
     rows = fetch_all(sql, [build, source, conf().deploy_retry_days, after or UUID(int=0), limit])
     due_group_ids = [group_id for group_id, is_due in rows if is_due]
@@ -38,7 +58,11 @@ def build_retry_groups(
 
 
 def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUID, int]:
-    """Return the letters that these policies would retry on the running builds, each with the ID of its policy."""
+    """Find up to `limit` letters that these policies would retry on the builds that are now deployed. Nothing is sent.
+
+    Returns:
+        The ID of the matching policy, by letter ID.
+    """
     sql = """
         SELECT c.dead_letter_id, p.policy_id
           FROM (SELECT DISTINCT build, source FROM deadletters_generations
@@ -64,7 +88,11 @@ def simulate_retries(policies: Sequence[RecoveryPolicy], limit: int) -> dict[UUI
 
 
 def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
-    """Return whether a deploy sends the letters of each policy, judging by the latest build of its source."""
+    """Return a `DeployRetry` for each policy, which says whether a deploy would retry the policy's letters.
+
+    The result is `OFF` if the policy does not ask for such retries, and `NO_BUILD` if the latest build of its source is
+    unknown or has no name. Otherwise it is `ON`.
+    """
     latest = Generation.objects.order_by("source", "-last_seen_at").distinct("source")
     builds = {"": queues_conf().generation, **dict(latest.values_list("source", "build"))}
 
@@ -80,7 +108,13 @@ def get_deploy_retries(policies: Sequence[RecoveryPolicy]) -> list[DeployRetry]:
 
 @dataclass(frozen=True, kw_only=True)
 class BuildRetrySummary:
-    """The number of groups retried on a build, and the number of items in each state."""
+    """The results of retrying letters after the deploy of one build.
+
+    Attributes:
+        generation: The build.
+        groups: The number of groups that were retried on the build.
+        totals: The number of retried letters in each `ItemState`.
+    """
 
     generation: Generation
     groups: int
@@ -92,7 +126,11 @@ class BuildRetrySummary:
 
 
 def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[BuildRetrySummary]:
-    """Summarise the latest builds, or a source's, newest first. The project's services share a build's counts."""
+    """Summarise the retries after each of the latest `limit` deploys, newest first.
+
+    With `source`, include only the builds that concern that source. If several services of this project run the same
+    build, each service has its own summary, but all of them have the same counts.
+    """
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()

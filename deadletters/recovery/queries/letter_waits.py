@@ -1,4 +1,8 @@
-"""Explain why a letter is waiting, and what ends the wait. Its page, the API and the commands all show `get_wait`."""
+"""Explain why a letter has not been recovered yet, and what will end its wait.
+
+`decide` applies the rules of automatic recovery to the letter. `get_wait` adds the details that a user needs to
+understand that decision, such as a sentence to display and the earlier letter that blocks the stream.
+"""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -16,18 +20,21 @@ from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_value
 
 _NOT_BY_POLICY = (Decision.IN_RUN, Decision.GIVEN_UP)
-"""The letter has a policy, but an operator or a build has taken over."""
+"""The decisions that result from an operator's action or a deploy, and that the letter's policy does not explain."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LetterWait:
-    """The reason for which a letter waits. See `LetterDecision`.
+    """The reason why a letter is waiting, with the details to show to a user.
+
+    The attributes that are not listed here are copied from `LetterDecision`, which documents them.
 
     Attributes:
         sentence: Why the letter waits and, if it needs attention, what to do. Masked plain text.
-        policy_id: The letter's policy, if that explains the wait.
-        earlier_letter_id: The letter of its stream that has to go first.
-        error: The masked error after which a recovery is retrying.
+        until: When the wait ends by itself, if that is known.
+        policy_id: The letter's policy, or None if no policy explains the wait.
+        earlier_letter_id: The earlier letter that blocks this letter's stream, if that is the reason for the wait.
+        error: The masked error of the last attempt if the letter's recovery is being retried, or "".
         started_by: The user whose manual recovery is under way, or "". Not masked.
     """
 
@@ -46,12 +53,16 @@ class LetterWait:
 
     @property
     def sends(self) -> int:
-        """The part of the limit that has been used."""
+        """How many of the automatic recoveries that the policy allows (`max_recoveries`) have been used."""
         return (self.max_recoveries or 0) - (self.sends_left or 0)
 
 
 def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> LetterWait | None:
-    """Return why a letter waits, or None for a recovered or redelivered letter. Its error needs the payload."""
+    """Return the reason why a letter is waiting, or None if the letter is recovered or unconfirmed.
+
+    Pass `with_error=False` to leave `LetterWait.error` empty. That avoids reading the letter's payload, which is needed
+    to mask the secrets in the error.
+    """
     wait = decide([letter.pk], now=now).get(letter.pk)
     if wait is None:
         return None
@@ -78,8 +89,13 @@ def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> L
 
 
 def _get_manual_actor(letter: DeadLetter, wait: LetterDecision) -> str:
-    """Return the user who has sent a letter, or in whose run it waits. Return "" for a policy or a deploy."""
+    """Return the name of the user who has sent the letter, or who has started the run in which it waits.
+
+    Return "" if a policy or a deploy is recovering the letter.
+    """
     if letter.recovery_status == RecoveryStatus.RECOVERING:
+        # The letter's latest occurrence (failure) records who sent the recovery. That recovery is manual if it neither
+        # counts towards a policy's limit nor belongs to an automatic run.
         automatic_items = RecoveryItem.objects.filter(pk=OuterRef("recovery_item_id")).exclude(run__kind=RunKind.MANUAL)
         latest_failure = letter.occurrences.filter(number=letter.occurrence_count, is_recovery_counted=False)
         recovered_manually = latest_failure.exclude(Exists(automatic_items))
@@ -90,7 +106,10 @@ def _get_manual_actor(letter: DeadLetter, wait: LetterDecision) -> str:
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:
-    """Return the future time for which the sender has scheduled a letter's task, and until which a recovery waits."""
+    """Return the time for which a letter's Celery task is scheduled (its ETA), or None unless that is in the future.
+
+    By default, a recovery of the letter waits until that time.
+    """
     sql = """
         SELECT deadletters_get_eta(dead_letter_id, metadata, origin, envelope, now())
           FROM wh_dead_letters WHERE dead_letter_id = %s

@@ -1,7 +1,8 @@
-"""The notes that concern the waiting letters of a run.
+"""Find the operators' notes about the letters that a run would send, so that they can be read before it starts.
 
-A letter has a note if one was written on it, or on any of its subjects. A message keeps its letter when it fails again,
-so this includes the notes about its earlier failures. A group's notes are about no particular letter.
+A letter *has a note* if a note was written on the letter itself or on any of its subjects, such as its order. This
+includes notes about earlier failures, because a message keeps its letter when it fails again. Notes on a group concern
+no particular letter, so they are returned separately.
 """
 
 from collections import defaultdict
@@ -18,6 +19,7 @@ from queues.db import fetch_all
 
 PAGE_SIZE = 10
 NOTES_PER_TARGET = 20
+"""How many notes are loaded for each letter and for each subject."""
 SUBJECTS_PER_LETTER = 3
 
 NOTED_ITEMS_SQL = """
@@ -34,12 +36,15 @@ SELECT i.item_id, i.dead_letter_id, i.position, n.note_id
        USING (subject_key)
  WHERE i.run_id = %(run)s AND (i.state = 'waiting' OR i.state = 'skipped' AND i.reason IN ('recovering', 'in_flight'))
 """
-"""A run's waiting items, once with the newest note of their letter and once with that of each subject.
+"""Selects the run's waiting items (its unsent letters) that have a note.
 
-It includes the items that were skipped only because their message was under way. Automation may send those again.
+An item gets one row for the newest note on its letter, and one row for the newest note on each of its subjects. The
+query also covers the items that were skipped only because their task might still be running, since automatic
+recovery may send those again.
 """
 
-# The first letter of each note comes first, so that a customer with many letters cannot bury the note on one order.
+# Selects one page of the letters that have a note. The first letter of each note (`rank` 1) is listed before the other
+# letters. Otherwise a note on a customer with many letters could push the note on a single order to a late page.
 _PAGE_SQL = f"""
 SELECT dead_letter_id, count(*) OVER () AS total, max(max(note_id)) OVER () AS latest_note_id
   FROM (SELECT *, row_number() OVER (PARTITION BY note_id ORDER BY position) AS rank FROM ({NOTED_ITEMS_SQL}) i) noted
@@ -51,7 +56,13 @@ SELECT dead_letter_id, count(*) OVER () AS total, max(max(note_id)) OVER () AS l
 
 @dataclass(frozen=True, kw_only=True)
 class NoteThread:
-    """The newest notes on a subject, or on the letter itself if `subject` is None, and the number of older ones."""
+    """The newest notes on one subject or letter.
+
+    Attributes:
+        subject: The subject that the notes were written on, or None if they were written on the letter itself.
+        notes: Up to `NOTES_PER_TARGET` notes, newest first.
+        older: The number of older notes that were left out.
+    """
 
     subject: DeadLetterSubject | None
     notes: Sequence[Note]
@@ -60,7 +71,12 @@ class NoteThread:
 
 @dataclass(frozen=True, kw_only=True)
 class NotedLetter:
-    """A letter with its first subjects, and the notes on it followed by those on any of its subjects."""
+    """A letter that has notes.
+
+    Attributes:
+        subjects: The letter's first `SUBJECTS_PER_LETTER` subjects.
+        threads: The notes on the letter itself, followed by the notes on each of its subjects.
+    """
 
     letter: DeadLetter
     subjects: Sequence[DeadLetterSubject]
@@ -69,11 +85,12 @@ class NotedLetter:
 
 @dataclass(frozen=True, kw_only=True)
 class RunNotes:
-    """One page of the letters that have a note, and the notes on the run's groups. No note is masked.
+    """One page of a run's letters that have notes, and the notes on the run's groups. The notes are not masked.
 
     Attributes:
-        total: The exact number of such letters, on all pages.
-        latest_id: The ID of the newest note on any page or group, or 0.
+        page: The page number, starting at 1.
+        total: The number of letters that have notes, on all pages.
+        latest_id: The ID of the newest note on any of those letters or groups, or 0 if there is none.
     """
 
     letters: Sequence[NotedLetter]
@@ -107,8 +124,10 @@ def get_run_notes(run: RecoveryRun, page: int) -> RunNotes:
 
 
 def _load_letters(letter_ids: Sequence[UUID]) -> list[NotedLetter]:
+    """Load the letters with their subjects and their newest notes, in the order of `letter_ids`."""
     subjects = list(DeadLetterSubject.objects.filter(dead_letter__in=letter_ids).order_by("position"))
     is_relevant = Q(dead_letter__in=letter_ids) | Q(subject_key__in={subject.subject_key for subject in subjects})
+    # A note's target is a letter or a subject. `rank` numbers the notes of each target, and `total` counts them.
     target = ["dead_letter", "subject_key"]
     notes = Note.objects.filter(is_relevant).annotate(
         rank=Window(RowNumber(), partition_by=target, order_by="-id"), total=Window(Count("id"), partition_by=target)

@@ -1,4 +1,11 @@
-"""Aggregates over the first `MAX_ITEMS` waiting letters of a run."""
+"""Count and summarise the letters that a run would send, for the preview that an operator reads before starting it.
+
+A run has one *item* for each letter, which is *waiting* until it is sent. To bound their cost, most queries cover only
+the first `MAX_ITEMS` waiting items. They run through `query_items`, which provides those items as the CTE `items`. A
+query that starts with a comma adds its own CTEs to the same WITH clause.
+
+The `*_SQL` constants are fragments of queries. In them, `l` is the letter's row in `wh_dead_letters`.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -23,16 +30,22 @@ WITH items AS MATERIALIZED (
     SELECT dead_letter_id, position, stream_id, cycle, row_version FROM deadletters_recovery_items
      WHERE run_id = %(run)s AND state = 'waiting' ORDER BY position LIMIT %(max_items)s)
 """
+# Where the letter would be sent: to the destination that was chosen for the run, or else to its own.
 DESTINATION_SQL = """
 coalesce((SELECT nullif(destination, '') FROM deadletters_recovery_runs WHERE run_id = %(run)s), l.destination)
 """
+# The letter's *signature*: its source, its task and the parameter names that the task had when it failed.
 SIGNATURE_SQL = "jsonb_build_array(source_table, message_type, metadata -> 'parameters')::text"
+# True if the letter's destination delivers all its messages in order, even those without a stream. Celery tasks are
+# excluded. The parameter `ordered_sources` is the result of `list_ordered_sources`.
 KEEPS_ORDER_SQL = """
 l.source_table = ANY (%(ordered_sources)s) AND l.origin ->> 'message_format' IS DISTINCT FROM 'celery'
 """
-"""Matches the letters that stay in order without a stream. The parameter is the result of `list_ordered_sources`."""
+# True if the letter *may not return*: should its recovery fail, the failure might not come back as a letter.
 MAY_NOT_RETURN_SQL = """(l.warnings @> '[{"code": "may_not_return"}]') IS TRUE"""
-# A refusal that is newer than the snapshot has changed its letter, and the operator may not have seen it.
+# The text with which a worker refused the letter's last recovery because the task's parameters have changed, or NULL. A
+# refusal is ignored if the letter has changed since the run selected it (`row_version` differs), because the operator
+# may not have seen that refusal.
 SIGNATURE_REFUSAL_SQL = f"""
 CASE WHEN l.recoveries_total > 0 AND l.row_version = items.row_version THEN (
      SELECT t.refusal_text FROM deadletters_get_refusal(l.dead_letter_id) t
@@ -42,7 +55,10 @@ END"""  # noqa: S608 - built from constants
 
 @dataclass(frozen=True)
 class TypeCount:
-    """The number of letters with one source, message type and target (a destination, a perspective or "")."""
+    """The number of a run's letters that have the same source, message type and target.
+
+    The `target` is the letters' destination or perspective, or "" if they have neither.
+    """
 
     source: str
     type: str
@@ -52,7 +68,10 @@ class TypeCount:
 
 @dataclass(frozen=True)
 class ErrorCount:
-    """The number of letters with one fingerprint, and the latest failure of any letter with it."""
+    """The number of a run's letters that have the same error fingerprint.
+
+    `last_failed_at` is the latest failure of any letter with that fingerprint, including letters outside the run.
+    """
 
     fingerprint: str
     count: int
@@ -61,7 +80,11 @@ class ErrorCount:
 
 @dataclass(frozen=True)
 class AgeSummary:
-    """A histogram of letter ages as (label, count) pairs, and the range of `dead_lettered_at`."""
+    """How long ago a run's letters were dead-lettered.
+
+    `buckets` is a histogram of (label, count) pairs. `oldest` and `newest` are the earliest and the latest
+    `dead_lettered_at`, or None if there are no letters.
+    """
 
     buckets: Sequence[tuple[str, int]]
     oldest: datetime | None
@@ -70,7 +93,13 @@ class AgeSummary:
 
 @dataclass(frozen=True)
 class Unsendable:
-    """The number of letters that would be skipped as changed since the snapshot, held, or in flight elsewhere."""
+    """The numbers of letters that a run would skip, by reason.
+
+    Attributes:
+        changed: Letters that have changed since the run selected them, or that are rejected for any other reason.
+        held: Letters that are held.
+        in_flight: Letters whose task may still be running elsewhere.
+    """
 
     changed: int
     held: int
@@ -79,7 +108,11 @@ class Unsendable:
 
 @dataclass(frozen=True)
 class IdenticalCalls:
-    """The number of letters that are the same call as another, and the number of different calls among them."""
+    """The number of a run's letters that would call the same task with the same arguments as another letter.
+
+    `calls` is the number of distinct calls among them. For example, three copies of one call and two copies of another
+    make 5 `letters` and 2 `calls`.
+    """
 
     letters: int
     calls: int
@@ -93,12 +126,14 @@ class IdenticalCalls:
 
 @dataclass(frozen=True)
 class Order:
-    """How far a run keeps the order of its letters.
+    """The facts that decide whether a run's letters will be processed in their original order.
 
     Attributes:
         streams: The number of streams that the letters belong to.
-        unordered: The number of letters that have neither a stream nor a destination that keeps the order.
-        has_early_canaries: In a destination that keeps the order, only some letters may not return.
+        unordered: The number of letters that have neither a stream nor a destination that keeps messages in order.
+        has_early_canaries: True if a trial letter (a canary) may overtake older letters in a destination that keeps
+            messages in order. That happens if some, but not all, of the destination's letters match
+            `MAY_NOT_RETURN_SQL`, because those letters get a canary of their own.
     """
 
     streams: int
@@ -119,7 +154,10 @@ def list_ordered_sources() -> list[str]:
 
 
 def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[Row]:
-    """Run a query that reads from the `items` CTE, and return its rows."""
+    """Run `sql` with the run's first `MAX_ITEMS` waiting items available as the CTE `items`, and return its rows.
+
+    `sql` can use the parameter `run`, which is the run's ID, and those in `params`.
+    """
     return fetch_all(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
 
 
@@ -130,7 +168,7 @@ def is_truncated(run_id: UUID) -> bool:
 
 
 def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
-    """Count letters by source, type and target, largest count first."""
+    """Count a run's letters by source, message type and destination or perspective, largest count first."""
     sql = f"""
         SELECT l.source_table AS source, left(l.message_type, 500) AS type,
                left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500) AS target, sum(l.count)::bigint AS count
@@ -142,9 +180,10 @@ def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
 
 
 def summarize_failures(run_id: UUID, now: datetime) -> tuple[Sequence[ErrorCount], AgeSummary]:
-    """Count letters by fingerprint, largest count first, and by the time since they were dead-lettered."""
+    """Return the counts of a run's letters by error fingerprint (largest first), and a summary of their ages."""
     labels = [_("under 1 hour"), _("under 1 day"), _("under 7 days"), _("under 30 days"), _("older")]
     bounds = [timedelta(hours=1), timedelta(days=1), timedelta(days=7), timedelta(days=30)]
+    # One row for each fingerprint and age bucket. `width_bucket` returns the index of the bucket in `labels`.
     sql = """
         SELECT l.error_fingerprint AS fingerprint, l.error_fingerprint_version AS version,
                width_bucket(%(now)s - l.dead_lettered_at, %(bounds)s::interval[]) AS bucket, count(*) AS letters,
@@ -175,7 +214,8 @@ def summarize_failures(run_id: UUID, now: datetime) -> tuple[Sequence[ErrorCount
 
 
 def summarize_order(run_id: UUID) -> Order:
-    """Count the streams, and find the letters that `store.mark_canaries` or their destination would reorder."""
+    """Find out whether a run's letters will be processed in their original order. `Order` explains the result."""
+    # `destinations` has one row for each destination that keeps its messages in order.
     sql = f"""
         , destinations AS MATERIALIZED (
             SELECT count(*) FILTER (WHERE items.stream_id IS NULL) AS without_stream,
@@ -194,7 +234,10 @@ def summarize_order(run_id: UUID) -> Order:
 
 
 def count_identical_calls(run_id: UUID) -> IdenticalCalls:
-    """Count the letters that share their call with another, in the whole run."""
+    """Count the run's waiting letters that would call the same task with the same arguments as another one.
+
+    This count covers the whole run, not only the first `MAX_ITEMS` letters.
+    """
     sql = """
         SELECT coalesce(sum(letters), 0)::integer AS letters, count(*) AS calls
           FROM (SELECT count(*) AS letters FROM deadletters_recovery_items
@@ -205,11 +248,23 @@ def count_identical_calls(run_id: UUID) -> IdenticalCalls:
 
 
 def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
-    """Return each source, task and parameter names for which a worker has refused a letter, as `signature`.
+    """Return the task signatures for which a worker has refused to recover one of the run's letters.
 
-    A row also has the numbers of `letters` and of `held` ones, and the `letter_id` and `fits_by_name` of an example.
-    A choice covers only these `MAX_SIGNATURES`, because a review shows no more.
+    A signature is a source, a task and the parameter names that were stored with the letter. A worker can refuse a
+    recovery if the task's parameters have changed since. The operator can then choose to pass the arguments by name or
+    by position. That choice applies only to the signatures returned here, because the preview shows no others.
+
+    Returns:
+        Up to `MAX_SIGNATURES` rows, most letters first, with these fields:
+
+        - `signature`: The value of `SIGNATURE_SQL`.
+        - `letters`: The number of letters with this signature, whether or not they were refused.
+        - `held`: How many of those letters are held.
+        - `fits_by_name`: True if the worker would accept the arguments of a refused letter by name.
+        - `letter_id`: One of the refused letters, as an example.
     """
+    # `t` is the letter's refusal, or NULLs if it has none. `array_agg(...)[1]` picks the example, and prefers a letter
+    # whose arguments fit by name.
     sql = f"""
         SELECT {SIGNATURE_SQL} AS signature, count(*) AS letters, bool_or(t.fits_by_name) AS fits_by_name,
                count(*) FILTER (WHERE l.recovery_status = {RecoveryStatus.HELD}) AS held,
@@ -225,6 +280,9 @@ def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
 
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
+    # `deadletters_get_rejection` returns the reason why a letter cannot be recovered. It is called with `include_held`
+    # true and then false, so that a letter counts as held only if there is no other reason. `OFFSET 0` keeps PostgreSQL
+    # from inlining the subquery, which would repeat those calls for each of the three counts.
     sql = f"""
         SELECT count(*) FILTER (WHERE rejection NOT IN ('held', 'in_flight')) AS changed,
                count(*) FILTER (WHERE rejection = 'held') AS held,

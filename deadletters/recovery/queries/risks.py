@@ -1,7 +1,11 @@
-"""The risk checks of a run's preview. Each counts the letters that it affects.
+"""The checks behind the risks that a run's preview lists, such as "Already processed" or "Out of order".
 
-`query_items` prefixes each query with `WITH items AS (...)`, the run's waiting items. A query that starts with a comma
-adds its own CTEs to that clause.
+Each `find_*` function counts the run's letters that one risk affects. `deadletters.recovery.preview` calls them, and
+has the title and description of each risk.
+
+Some checks work on `type_counts`, the run's letter counts from `count_by_type`. The others call `query_items`, which
+prefixes their SQL with `WITH items AS (...)`, the run's unsent letters. A query that starts with a comma adds its own
+CTEs to that clause.
 """
 
 import json
@@ -35,7 +39,9 @@ from queues.models import CircuitState, Destination
 RECENT_FAILURE_AGE = timedelta(minutes=5)
 MAX_NAMES = 20
 
-# A payload that fits in its row is quicker to read than the letter's search entry.
+# True if the letter `l` is a Celery task with positional arguments whose names are unknown. For a large payload, this
+# reads the answer that is stored in the letter's search entry. A payload of up to 2,000 bytes fits in the letter's own
+# row, so examining it directly is quicker.
 _IS_UNNAMED_SQL = """
 coalesce(CASE WHEN l.envelope_bytes > 2000 OR pg_column_size(l.metadata) > 2000 THEN (
               SELECT e.has_unnamed_arguments FROM deadletters_search_entries e
@@ -46,19 +52,31 @@ coalesce(CASE WHEN l.envelope_bytes > 2000 OR pg_column_size(l.metadata) > 2000 
 
 @dataclass(frozen=True, kw_only=True)
 class Affected:
-    """The number of affected letters, and their most common lanes, fingerprints or warnings."""
+    """The result of one risk check.
+
+    Attributes:
+        count: The number of letters that the risk affects.
+        names: Examples to show with the risk, such as task names, queue names or error fingerprints.
+    """
 
     count: int
     names: Sequence[str] = ()
 
 
 class _Lane(NamedTuple):
+    """The part of a built-in queue that has one message type, destination or perspective, which `name` identifies."""
+
     queue: str
     name: str
 
 
 def find_handled_before(run_id: UUID) -> Affected:
-    """Find letters whose message has already been handled, published or received. Only built-in queues know."""
+    """Count the letters whose message has already been handled, published or received, and would be repeated.
+
+    Only the letters of the built-in queues are checked, because no other source records this.
+    """
+    # The three alternatives: the outbox has published the message, the inbox has received it from a broker, or the
+    # delivery log records a success.
     sql = """
         SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          WHERE l.source_table = ANY (%(sources)s) AND (
@@ -73,7 +91,11 @@ def find_handled_before(run_id: UUID) -> Affected:
 
 
 def find_overtaken(run_id: UUID) -> Affected:
-    """Find messages that precede a recovered letter of their stream, and events behind their perspective's cursor."""
+    """Count the letters that would be processed out of order, because their stream has moved on without them.
+
+    An inbox or outbox letter counts if a later letter of its stream has been recovered. A perspective's letter counts
+    if the perspective has already applied a later event of the stream.
+    """
     sql = f"""
         , letters AS MATERIALIZED (
             SELECT l.source_table, l.stream_id, l.perspective_name, l.source_row
@@ -97,7 +119,7 @@ def find_overtaken(run_id: UUID) -> Affected:
 
 
 def find_blocked(run_id: UUID) -> Affected:
-    """Find letters whose stream is blocked by an earlier letter that is not in the run."""
+    """Count the letters whose stream is blocked by an earlier letter that is not in the run."""
     sql = """
         SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          CROSS JOIN LATERAL deadletters_blocking_letter(l) AS blocker(id)
@@ -108,20 +130,20 @@ def find_blocked(run_id: UUID) -> Affected:
 
 
 def find_failing_now(errors: Sequence[ErrorCount], now: datetime) -> Affected:
-    """Find letters whose fingerprint has occurred within `RECENT_FAILURE_AGE`."""
+    """Count the letters whose error has occurred within the last `RECENT_FAILURE_AGE`, and list its fingerprints."""
     rows = [row for row in errors if row.last_failed_at and row.last_failed_at > now - RECENT_FAILURE_AGE]
     return Affected(count=sum(row.count for row in rows), names=[row.fingerprint for row in rows[:MAX_NAMES]])
 
 
 def find_scheduled(run_id: UUID, now: datetime) -> Affected:
-    """Find tasks whose ETA is still in the future, in the whole run."""
+    """Count the letters whose task is scheduled for a future time (its ETA). This check covers the whole run."""
     return Affected(
         count=RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING, delayed_until__gt=now).count()
     )
 
 
 def find_expected(run_id: UUID) -> Affected:
-    """Find letters whose task lists their latest error in `throws`."""
+    """Count the letters whose latest error is one that their Celery task declares as expected, in `throws`."""
     sql = """
         SELECT l.message_type, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          WHERE l.failure_detail -> 'detail' -> %(key)s::text = 'true' GROUP BY 1 ORDER BY 2 DESC, 1
@@ -131,7 +153,17 @@ def find_expected(run_id: UUID) -> Affected:
 
 
 def find_task_risks(run_id: UUID) -> dict[str, Affected]:
-    """Find, in one scan, letters with linked tasks, an unreadable message, or unnamed or refused arguments."""
+    """Check four risks of Celery tasks in one scan of the run's letters.
+
+    Returns:
+        An `Affected` for each of these keys:
+
+        - "linked": The task can start other tasks, such as the rest of a chain.
+        - "unchecked": The task's arguments, or the names of its linked tasks, could not be read.
+        - "unnamed": The task has positional arguments whose names are unknown.
+        - "refused": A worker has refused this letter, or one with the same task and parameter names, because the task's
+            parameters have changed.
+    """
     sql = f"""
         SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked', {_IS_UNNAMED_SQL}, {SIGNATURE_REFUSAL_SQL},
                count(*)
@@ -166,7 +198,14 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
 
 
 def find_warnings(run_id: UUID) -> dict[str, Affected]:
-    """Return the warnings of all the run's letters, which its snapshot has recorded, by the key of their risk."""
+    """Return the distinct warnings of the run's letters, and the number of letters that they affect.
+
+    Most warnings have to be acknowledged by an operator, but a *notice* is only informative.
+
+    Returns:
+        A dictionary with one entry. If all the warnings are notices, its key is "notices". Otherwise its key is
+            "warnings", and the letters that have only notices are not counted.
+    """
     run = RecoveryRun.objects.only("warnings", "warned_count").get(pk=run_id)
     if run.warned_count or not run.warnings:
         return {"warnings": Affected(count=run.warned_count, names=run.warnings)}
@@ -175,7 +214,10 @@ def find_warnings(run_id: UUID) -> dict[str, Affected]:
 
 
 def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[str]]) -> Affected:
-    """Find letters whose type or perspective no live worker handles."""
+    """Count the letters whose message type or perspective no live worker handles.
+
+    `handled` has the names that the live workers handle, by queue. A queue that is not in `handled` is not checked.
+    """
     unhandled = {
         lane: count
         for lane, count in _count_by_lane(type_counts).items()
@@ -185,7 +227,11 @@ def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[s
 
 
 def find_exchange_changes(run_id: UUID) -> Affected:
-    """Find letters that would arrive with an exchange and routing key that together reach no queue."""
+    """Count the RabbitMQ letters whose original routing key is not the name of the queue that they are sent to.
+
+    A recovery arrives through the default exchange, but with its original routing key. If the consumer retries by
+    publishing to that exchange and routing key, the retry reaches no queue and is lost.
+    """
     sources = [name for name, connector in get_connectors().items() if connector.uses_default_exchange]
     sql = f"""
         SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
@@ -198,7 +244,10 @@ def find_exchange_changes(run_id: UUID) -> Affected:
 
 
 def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
-    """Find imported letters whose destination nobody consumes. Return None if a broker cannot be asked."""
+    """Count the imported letters whose destination queue has no consumer, according to their broker.
+
+    Return None if a broker cannot be asked.
+    """
     counts: Counter[_Lane] = Counter()
     for source, connector in load_all_connectors().items():
         rows = [row for row in type_counts if row.source == source and row.target]
@@ -213,7 +262,10 @@ def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
 
 
 def find_rerouted(run_id: UUID) -> Affected:
-    """Find letters whose own destination is not the one that was chosen for the run, and name their own."""
+    """Count the letters that would go to a destination chosen for the run, instead of to their own.
+
+    The result's `names` are the letters' own destinations.
+    """
     sql = """
         SELECT left(l.destination, 500), count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          WHERE l.destination <> %(chosen)s GROUP BY 1 ORDER BY 2 DESC, 1
@@ -224,9 +276,13 @@ def find_rerouted(run_id: UUID) -> Affected:
 
 
 def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
-    """Find letters whose task is now routed to another queue than their destination, and name those queues."""
+    """Count the letters that would go to their old queue, although Celery now routes their task to another one.
+
+    The result's `names` are the new queues. A letter does not count if its task already had the current route when it
+    failed, because the sender then chose the letter's queue on purpose.
+    """
     routes = load_routes({row.source for row in type_counts}, {row.type for row in type_counts})
-    moved: dict[str, dict[str, str]] = {}
+    moved: dict[str, dict[str, str]] = {}  # {source: {task: current queue}}
     for row in type_counts:
         current_queue = routes.get((row.source, row.type), row.target)
         if current_queue != row.target:
@@ -242,7 +298,7 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
 
 
 def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
-    """Find letters whose queue or lane is paused."""
+    """Count the letters whose queue, message type, destination or perspective is paused."""
     lanes = _count_by_lane(type_counts)
     paused: dict[_Lane, int] = {}
     for queue in (INBOX, OUTBOX, PERSPECTIVES):
@@ -256,7 +312,7 @@ def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
 
 
 def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
-    """Find outbox letters whose destination's circuit is not closed."""
+    """Count the letters whose outbox destination is unreachable, which means that its circuit breaker is not closed."""
     lanes = _count_by_lane(row for row in type_counts if row.target)
     destinations = Destination.objects.filter(name__in=[lane.name for lane in lanes if lane.queue == OUTBOX])
     names = destinations.exclude(state=CircuitState.CLOSED).values_list("name", flat=True)
@@ -264,7 +320,11 @@ def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
 
 
 def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
-    """Count letters by where they are sent. Broker letters go to the inbox, and imported ones to the outbox."""
+    """Count the letters by the lane in which their recovery would be queued.
+
+    An imported letter is sent through the outbox, with its connector as the destination. A letter of the `BROKER`
+    source is sent to the inbox.
+    """
     connectors = load_all_connectors()
     counts: Counter[_Lane] = Counter()
     for row in type_counts:
@@ -280,6 +340,7 @@ def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
 
 
 def _summarize(counts: Mapping[_Lane, int]) -> Affected:
+    """Return the total of the counts, with the names of the lanes that have the most letters."""
     lanes = sorted(counts, key=lambda lane: (-counts[lane], lane.name))
     distinct_names = list(dict.fromkeys(lane.name for lane in lanes))
     return Affected(count=sum(counts.values()), names=distinct_names[:MAX_NAMES])

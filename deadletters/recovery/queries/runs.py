@@ -1,4 +1,8 @@
-"""List recovery runs and count the outcomes of their items."""
+"""List recovery runs and their items, and count the items' outcomes.
+
+An *item* is one letter in a run. A run's *scope* describes the letters that it was created for, for example by a
+filter. Its *snapshot* is the selection of those letters, which is made once, before the run starts.
+"""
 
 import json
 from collections import Counter
@@ -42,8 +46,9 @@ ERROR_SAMPLE_SIZE = 1_000
 MAX_GROUP_RUNS = 20
 MAX_WAITING_RUNS = 3
 ENDED_WAIT_AGE = timedelta(days=1)
+"""How long `list_waiting_runs` still returns a run after it has ended."""
 MAX_SCANNED_ITEMS = 2_000
-"""Items scanned for a group's letters in a run that covers several groups."""
+"""In a run that covers several groups, only this many items are examined to count the letters of one group."""
 
 FAILURES_FIRST = (
     ItemState.FAILED_AGAIN,
@@ -56,7 +61,12 @@ FAILURES_FIRST = (
     ItemState.WAITING,
 )
 
-# The item id range relies on the id format in `recovery.snapshot`.
+# Selects the newest runs that included letters of a group, each with its item counts by state as `counts_json`.
+# - A run that was created for the group has its ID, or the ID of a group that was merged into it. All the items of such
+#   a run are counted.
+# - A "mixed" run is found by the group's error fingerprints (`wanted`). Only its items with those fingerprints are
+#   counted. The ID of an item starts with a hash of the run's ID (see `recovery.snapshot`), so a range of item IDs
+#   reads the run's first items from the primary key.
 _GROUP_RUNS_SQL = """
 WITH wanted (fingerprint) AS MATERIALIZED (
     SELECT DISTINCT fingerprint::text FROM deadletters_group_fingerprints
@@ -89,7 +99,8 @@ SELECT r.run_id, r.kind, r.state, r.scope, r.scope_label, r.plan, r.group_id, r.
  ORDER BY r.created_at DESC LIMIT %(runs)s
 """
 
-# The index is ordered by state first, so this reads one page per state and merges the pages.
+# Selects a page of a run's items, ordered by the rank of their state and then by position. The index on a run's items
+# is ordered by state first, so the query reads one page for each state and merges those pages.
 _ITEM_PAGE_SQL = """
 SELECT i.*
   FROM unnest(%(states)s::text[], %(ranks)s::int[]) AS s(state, rank)
@@ -105,7 +116,7 @@ SELECT i.*
 
 @dataclass(frozen=True, kw_only=True)
 class RunRow:
-    """A run with its item counts by state, and its group if it has one."""
+    """A run to show in a list, with its item counts by state (`totals`) and its failure group, if it has one."""
 
     run: RecoveryRun
     totals: Mapping[str, int]
@@ -119,7 +130,7 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
     queryset = matching.defer("fingerprints", "patch").order_by("-created_at", "-run_id")
     if after := filters.after:
         queryset = queryset.filter(Q(created_at__lt=after.at) | Q(run_id__lt=after.id), created_at__lte=after.at)
-    fetched = list(queryset[: filters.size + 1])
+    fetched = list(queryset[: filters.size + 1])  # The extra row shows whether there is a next page.
     runs = fetched[: filters.size]
     return CursorPage(
         rows=build_rows(runs),
@@ -129,7 +140,7 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
 
 
 def build_rows(runs: Sequence[RecoveryRun]) -> list[RunRow]:
-    """Load the item counts and the group of each run."""
+    """Return a `RunRow` for each run, with the run's item counts and its group."""
     totals = count_items_by_run([run.pk for run in runs])
     groups = lookup.get_groups_by_id(run.group_id for run in runs if run.group_id)
     return [
@@ -138,9 +149,9 @@ def build_rows(runs: Sequence[RecoveryRun]) -> list[RunRow]:
 
 
 def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequence[RunRow]:
-    """Return the newest runs that included letters of a group. The totals count only those letters.
+    """Return the newest runs that included letters of a group. Each row's `totals` count only that group's letters.
 
-    `all_ids` is the result of `lookup.list_ids`, if the caller has it.
+    `all_ids` is the group's ID and the IDs of the groups that were merged into it. If omitted, they are queried.
     """
     limits = {"runs": MAX_GROUP_RUNS, "items": MAX_SCANNED_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
     params = {"group": group_id, "group_ids": all_ids or lookup.list_ids(lookup.get_group(group_id)), **limits}
@@ -150,7 +161,11 @@ def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequen
 
 
 def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequence[RunRow]:
-    """Return a group's unfinished runs that wait for a canary or, if it has none, those that have ended recently."""
+    """Return the newest automatic runs that recovery policies have started for a group, optionally for one source.
+
+    Such a run keeps its letters waiting until a trial letter (a canary) has succeeded. The result has the unfinished
+    runs if there are any, and otherwise the runs that have ended within `ENDED_WAIT_AGE`.
+    """
     fingerprints = GroupFingerprint.objects.filter(group=group_id).values("fingerprint")[: lookup.MAX_FINGERPRINTS]
     runs = RecoveryRun.objects.filter(
         Q(group_id=group_id)
@@ -175,7 +190,7 @@ def get_run(run_id: UUID) -> RecoveryRun:
 
 
 def get_plan(run: RecoveryRun) -> Plan | None:
-    """Return a run's plan, or None if it is invalid, for example because another version wrote it."""
+    """Return a run's plan, or None if the stored plan is invalid, for example because another release wrote it."""
     try:
         return Plan.from_json(run.plan)
     except ValidationError:
@@ -183,8 +198,11 @@ def get_plan(run: RecoveryRun) -> Plan | None:
 
 
 def describe_scope(run: RecoveryRun) -> str:
-    """Describe a run's scope in the active language. `scope_label` is the stored English description."""
-    if run.has_gate:
+    """Return a description of the letters that a run was created for, in the active language.
+
+    The run stores an English description in `scope_label`. For other languages, it is rebuilt from `scope`.
+    """
+    if run.has_gate:  # The recovery policies started this run.
         return _("Automatic recovery in %(source)s") % {"source": describe_sources(run.sources or ())}
     language = translation.get_language() or "en"
     if language.startswith("en"):
@@ -196,7 +214,10 @@ def describe_scope(run: RecoveryRun) -> str:
 
 
 def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = False) -> CursorPage[RecoveryItem]:
-    """Return a page of a run's items in queue order, optionally grouped by state as in `FAILURES_FIRST`."""
+    """Return a page of a run's items, in the order in which the run sends them.
+
+    With `failures_first`, the items are first sorted by state, in the order of `FAILURES_FIRST`.
+    """
     ranks: dict[str, int] = {state: index if failures_first else 0 for index, state in enumerate(FAILURES_FIRST)}
     states = [filters.state] if filters.state else list(ranks)
     after = filters.after or ItemCursor(position=-1)
@@ -216,26 +237,29 @@ def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = Fals
 
 
 def get_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
-    """Return the masked error line of each of these recovering letters that is retrying after an error."""
+    """Return the masked error line, by letter ID, of each letter whose recovery has failed and is being retried.
+
+    The other letters in `letter_ids` are left out.
+    """
     errors = hide_in_letter_errors(read_retry_errors(letter_ids).items())
     return {letter_id: mask_error_line(error) for (letter_id, _original), error in errors.items()}
 
 
 def read_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
-    """Return the errors of `get_retry_errors` as they are stored. Not masked."""
+    """Return the unmasked error, by letter ID, of each letter whose recovery has failed and is being retried."""
     sql = "SELECT id, p.error FROM unnest(%s::uuid[]) AS id, deadletters_get_progress(id, now()) p WHERE p.error <> ''"
     return dict(fetch_all(sql, [list(letter_ids)])) if letter_ids else {}
 
 
 def select_recovering(run: RecoveryRun) -> DeadLetterQuerySet:
-    """Return the letters that are recovering because of a run, even if their items have timed out."""
+    """Return the letters that this run has sent and that are still recovering, including those that have timed out."""
     items = run.items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT])
     is_current = Exists(items.filter(dead_letter_id=OuterRef("pk"), pk=OuterRef("current_item_id")))
     return DeadLetter.objects.filter(is_current, recovery_status=RecoveryStatus.RECOVERING)
 
 
 def has_queued_messages(run: RecoveryRun) -> bool:
-    """Return True if any recovery of a run has neither ended nor been handed to a broker."""
+    """Return True if a letter that the run has sent is still recovering, and has not been handed to a broker yet."""
     return select_recovering(run).filter(redelivered_at=None).exists()
 
 
@@ -250,7 +274,7 @@ def count_items(run_id: UUID) -> Mapping[str, int]:
 
 
 def count_items_by_run(run_ids: Sequence[UUID]) -> Mapping[UUID, Mapping[str, int]]:
-    """Return `count_items` for several runs, in one query."""
+    """Return the number of items in each state for each of the runs, including zeros. Makes one query."""
     counts = {run_id: dict.fromkeys(ItemState.values, 0) for run_id in run_ids}
     rows = RecoveryItem.objects.filter(run__in=run_ids).order_by().values_list("run_id", "state")
     for run_id, state, count in rows.annotate(count=Count("*")):
@@ -259,7 +283,11 @@ def count_items_by_run(run_ids: Sequence[UUID]) -> Mapping[UUID, Mapping[str, in
 
 
 def count_reasons(run_id: UUID) -> Sequence[tuple[str, str, int]]:
-    """Return (state, translated reason, count) for the items that have a reason, most frequent first."""
+    """Count a run's items by the reason for their state, such as the reason why they were skipped.
+
+    Returns:
+        Up to `MAX_REASONS` tuples of (item state, translated reason, count), most frequent first.
+    """
     items = RecoveryItem.objects.filter(run=run_id).exclude(reason="")
     rows = items.values_list("state", "reason", "reason_params").annotate(count=Count("*"))
     return [
@@ -269,12 +297,17 @@ def count_reasons(run_id: UUID) -> Sequence[tuple[str, str, int]]:
 
 
 def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
-    """Return (state, masked error line, count) for the last `ERROR_SAMPLE_SIZE` failed items, most frequent first."""
+    """Count the errors with which a run's letters have failed, in a sample of the last `ERROR_SAMPLE_SIZE` failures.
+
+    Returns:
+        Up to `MAX_ERRORS` tuples of (item state, masked error line, count), most frequent first.
+    """
     items = (
         RecoveryItem.objects.filter(run=run_id).order_by("-position").values_list("dead_letter_id", "state", "position")
     )
     # One subquery per state, so that each reads the index in order.
     failed_again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
+    # After these two kinds of failure, the letter still has its error from before the run, so it is left out.
     keeps_old_error = Q(reason__in=[ItemReason.REFUSED, ItemReason.OTHER_LETTER])
     failed_differently = items.filter(~keeps_old_error, state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
     sample = failed_again.union(failed_differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
@@ -286,7 +319,11 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
 
 
 def count_new_matches(run: RecoveryRun) -> int:
-    """Count the letters that match a run's filter but arrived after its snapshot, up to `COUNT_CAP` + 1."""
+    """Count the letters that match a run's filter, but failed after the run had selected its letters.
+
+    Counting stops at `COUNT_CAP` + 1. The result is 0 for a run without a filter, and for a run of the recovery
+    policies, which keeps gaining letters.
+    """
     try:
         scope = parse_scope(run.scope)
     except ValidationError:
