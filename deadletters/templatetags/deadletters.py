@@ -1,4 +1,8 @@
-"""Template tags and filters shared by all dashboard pages."""
+"""Template tags and filters shared by all dashboard pages.
+
+They format times, counts and errors, and render links and *chips*, the small labels that show a state. To *mask* a text
+is to replace the secrets in it (see `queues.masking`).
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -45,11 +49,13 @@ from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 register = template.Library()
 
 MAX_ERROR = 64_000
-"""Characters shown of an error text."""
+"""The maximum number of characters of an error text that a page shows."""
 
 MAX_COUNTED = 10_000
+"""The default limit of the `capped` filter, above which a count is shown as "10,000+"."""
 
-_TIME_HTML = '<time class="{}" datetime="{}" title="{}">{}</time>'  # A template would take several times as long.
+# This is a format string, because rendering a template for every timestamp would be several times slower.
+_TIME_HTML = '<time class="{}" datetime="{}" title="{}">{}</time>'
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
 _CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("No attempts were left."),
@@ -75,7 +81,10 @@ _SHORT_CAUSE_LABELS = {
 
 @register.filter
 def ago(timestamp: datetime, now: datetime) -> str:
-    """Return "5 min ago" or "in 3 h". Up to a minute in the future counts as "just now", because of clock skew."""
+    """Describe `timestamp` relative to `now`, for example as "5 min ago" or "in 3 h".
+
+    A time up to a minute in the future is shown as "just now", to allow for clock skew.
+    """
     seconds = int((now - timestamp).total_seconds())
     if seconds < -60:
         return _("in %(span)s") % {"span": format_duration(-seconds)}
@@ -114,7 +123,7 @@ def status_chip(status: int) -> dict[str, Any]:
 @lru_cache(maxsize=128)
 def icon(name: str) -> SafeString:
     """Render a decorative icon. Cached because list rows repeat the same icons."""
-    # The line breaks would show as a space before punctuation, and in the text of a button.
+    # Remove the template's line breaks, which would show as a space before punctuation or in a button's text.
     return SafeString(
         strip_spaces_between_tags(render_to_string("deadletters/components/icon.html", {"name": name}).strip())
     )
@@ -122,7 +131,11 @@ def icon(name: str) -> SafeString:
 
 @register.filter
 def failure_label(letter: DeadLetter) -> str:
-    """Return a short reason for a failure: the source's term, the handler's classification, or else the cause."""
+    """Return a short label that says why a letter failed, such as "No attempts left".
+
+    The label is the first of these that is known: the reason that the source reported, the classification of the error
+    (`failure_reason`), and the cause for which the message was dead-lettered.
+    """
     if letter.source_reason:
         return get_reason_title(letter.source_reason)
     if letter.failure_reason not in (FailureReason.NONE, FailureReason.UNKNOWN):
@@ -145,12 +158,14 @@ def cause_label(cause: str | None) -> str:
     return str(_CAUSE_LABELS[cause]) if cause in _CAUSE_LABELS else _("The source did not record a reason.")
 
 
+# Matches "billing.errors." in "billing.errors.CardDeclined: Expired". The lookahead requires a capitalised class name,
+# optionally with a code in square brackets, and then a colon or the end of the line.
 _MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")
 
 
 @register.filter
 def without_module(line: str) -> str:
-    """Strip the module path from the exception type in an error line."""
+    """Remove the module path from an error line: "billing.CardDeclined: Expired" becomes "CardDeclined: Expired"."""
     return _MODULE_PREFIX.sub("", line)
 
 
@@ -193,13 +208,13 @@ def filter_query(filters: ListFilter, **changes: Any) -> str:
 
 @register.filter
 def run_starter(run: RecoveryRun) -> str:
-    """Return the operator who started a run, or else its kind."""
+    """Return the name of the operator who started a run or, for an automatic run, the label of the run's kind."""
     return display_name(run.actor) if run.kind == RunKind.MANUAL else run.get_kind_display()
 
 
 @register.simple_tag
 def group_status_chip(group: FailureGroup) -> str:
-    """Render a group's triage state. An ongoing group has nothing to say."""
+    """Render a group's state, such as "New" or "Resolved", as a small label. An ongoing group gets no label."""
     if group.state == GroupState.ONGOING:
         return ""
     name = f"group-{group.state}"
@@ -218,7 +233,10 @@ def mute_label(until: datetime) -> str:
 
 @register.filter
 def status_counts(counts: Mapping[int, int]) -> Sequence[tuple[str, int, int]]:
-    """Return (filter value, status, count) for every recovery status."""
+    """Return a (name, status, count) tuple for every recovery status, including those with no letters.
+
+    The name, such as "open", is the value that selects the status in the letter list's filter.
+    """
     return [(name, status, counts.get(status, 0)) for name, status in STATUSES.items()]
 
 
@@ -230,7 +248,7 @@ def source_slug(source: str) -> str:
 
 @register.filter
 def capped(number: int, cap: int = MAX_COUNTED) -> str:
-    """Format the result of a count that stops above `cap`."""
+    """Format a count with thousands separators. A count above `cap` is shown as, for example, "10,000+"."""
     return f"{cap:,}+" if number > cap else f"{number:,}"
 
 
@@ -242,7 +260,10 @@ def thousands(number: int) -> str:
 
 @register.simple_tag(takes_context=True)
 def bulk_actions(context: template.Context, status: str = "") -> list[Action]:
-    """Return the bulk actions that the user can apply to letters in a status, such as "open", or in any status."""
+    """Return the bulk actions to offer to the user for letters with a status, such as "open".
+
+    An empty `status` stands for letters with any status.
+    """
     return [
         action
         for action in BULK_ACTIONS.values()
@@ -252,7 +273,10 @@ def bulk_actions(context: template.Context, status: str = "") -> list[Action]:
 
 @register.inclusion_tag("deadletters/components/subject_link.html")
 def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
-    """Render a subject as a link to its page. A masked subject is not linked, because the URL contains its id."""
+    """Render a subject, such as an order, as a link to its dashboard page.
+
+    A subject whose ID contains a secret is shown masked and without a link, because the URL would reveal the ID.
+    """
     masked_id = mask_subject(subject_type, subject_id)
     url = get_subject_url(subject_type, subject_id)
     return {"type": display_name(subject_type), "id": display_name(masked_id), "url": url}
@@ -260,7 +284,10 @@ def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
 
 @register.inclusion_tag("deadletters/components/object_link.html", takes_context=True)
 def object_link(context: template.Context, subject_type: str, subject_id: str, css_class: str = "") -> dict[str, str]:
-    """Render a link to the application's own page for a subject, from `SUBJECT_LINKS` or else from its admin."""
+    """Render a link to the page that the user's application has for a subject, such as an order.
+
+    The URL comes from the `SUBJECT_LINKS` setting, or else from the Django admin.
+    """
     url = links.get_object_url(subject_type, subject_id) or get_admin_url(context["request"], subject_type, subject_id)
     return {"url": url, "type": subject_type, "css_class": css_class}
 
@@ -276,13 +303,13 @@ def web_link(text: str) -> dict[str, Any]:
 
 @register.simple_tag
 def title_prefix() -> str:
-    """Return the environment's name as the start of a page's title, or ""."""
+    """Return the prefix that puts the environment's name into each page title, or "" if no name is configured."""
     return conf().title_prefix
 
 
 @register.inclusion_tag("deadletters/components/environment.html")
 def environment_banner() -> dict[str, str]:
-    """Render the environment's name, if it has one."""
+    """Render a banner with the name of the environment, such as "staging", if a name is configured."""
     return {"name": conf().environment}
 
 

@@ -22,7 +22,10 @@ def action_summary(action: OperatorAction) -> str:
 
 @register.filter
 def truncated_json(entry: AuditEntry) -> list[str]:
-    """Return masked excerpts of `before` and `after` if either was too long to load, otherwise an empty list."""
+    """Return masked excerpts of an audit entry's `before` and `after` JSON, if either was too long to load in full.
+
+    Return an empty list if both are complete.
+    """
     texts = [text for text in (entry.before, entry.after) if text]
     if all(len(text) <= MAX_JSON_LENGTH for text in texts):
         return []

@@ -1,4 +1,7 @@
-"""Filters that format and highlight masked tracebacks and JSON. The colours are in code.css."""
+"""Template filters that format and highlight tracebacks, JSON and Python code. The colours are in code.css.
+
+The filters do not hide secrets, so their input must already be masked.
+"""
 
 import re
 
@@ -24,18 +27,21 @@ register.filter(json_display.format_json)
 register.filter(json_display.format_pairs)
 register.filter("member", MaskedJSON.get)
 
+# Matches the start of a highlighted line: an optional opening <span> tag, and then the indentation. The indentation
+# includes the "|" characters that Python prints in the traceback of an exception group.
 _INDENT = re.compile(r"^((?:<span[^>]*>)?)([\s|]*)")
 
 
 class FrameLexer(RegexLexer):
-    """Highlights stack frames of Python, and the `at …` frames of Java, .NET and Node.
+    """A Pygments lexer for the stack frames of Python, and for the `at …` frames of Java, .NET and Node.
 
-    Pygments' own traceback lexer needs a complete Python traceback. Error texts are untrusted, so every pattern here
-    has a length limit.
+    Pygments' own traceback lexer does not fit, because it needs a complete Python traceback. Error texts are untrusted,
+    so the patterns limit the lengths that they match.
     """
 
     tokens = {
         "root": [
+            # A Python frame, such as `File "app.py", line 7, in charge`, and the lines of source code below it.
             (
                 (
                     r'^([ |]{0,40}File ")([^"\n]{1,500})(", line )(\d{1,9})(, in )(.{1,200}\n)'
@@ -43,6 +49,7 @@ class FrameLexer(RegexLexer):
                 ),
                 bygroups(Comment, Name.Namespace, Comment, Number, Comment, Name.Function, using(PythonLexer)),
             ),
+            # A frame such as `at com.shop.Billing.charge(Billing.java:7)`.
             (r"^([ \t]{1,40}at )([^\n(]{1,500})(.*\n)", bygroups(Comment, Name.Function, Comment)),
             (r".*\n", Text),
         ]
@@ -51,7 +58,11 @@ class FrameLexer(RegexLexer):
 
 @register.filter
 def highlight_frames(text: str, letter: DeadLetter | None = None) -> SafeString:
-    """Highlight the stack frames in an already masked text. Given its letter, link them to the code of that build."""
+    """Highlight the stack frames in an error text that is already masked.
+
+    If `letter` is given and a "code" link is configured for it, each frame of the application's own code links to that
+    line in the build that failed.
+    """
     html = _highlight(text, FrameLexer(stripnl=False))
     if not letter:
         return html
@@ -65,6 +76,7 @@ def highlight_frames(text: str, letter: DeadLetter | None = None) -> SafeString:
             continue
         url = links.get_code_url(url_templates, letter.generation, *frame)
         if url:
+            # Move the indentation in front of the link, so that it is not part of the link's text.
             _before, opening_span, indent, rest = _INDENT.split(lines[index], maxsplit=1)
             link = f'<a href="{escape(url)}" rel="noopener noreferrer" target="_blank">'
             lines[index] = f"{indent}{link}{opening_span}{rest}</a>"

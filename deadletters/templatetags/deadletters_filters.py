@@ -1,6 +1,7 @@
-"""Template tags that display list filters.
+"""Template tags that display the filters of a list, and that carry its `source` parameter over to other URLs.
 
-`objects` is the result of `get_filter_objects()`: the groups, runs and letters that the filter refers to by ID.
+A filter can refer to a group, a run or a letter by its ID. The tags show a title instead of the ID. For that they take
+`objects`, the result of `get_filter_objects()`, which maps each parameter's name to the object that it refers to.
 """
 
 from collections.abc import Collection, Mapping
@@ -29,13 +30,13 @@ register.filter("source_value", get_filter_value)
 
 @register.filter
 def source_name(source: str) -> str:
-    """Return the masked display name of a `source` parameter."""
+    """Return the masked display name of the source that a `source` query parameter selects."""
     return display_name(source_label(get_source_table(source) or ""))
 
 
 @register.filter
 def source_names(tables: Collection[str]) -> str:
-    """Return the masked display names of the first few source tables, and the number of the others."""
+    """Return the display names of the first `MAX_SOURCE_NAMES` sources and a count of the rest, as in "A, B, C +2"."""
     names = ", ".join(display_name(source_label(table)) for table in list(tables)[:MAX_SOURCE_NAMES])
     return f"{names} +{len(tables) - MAX_SOURCE_NAMES}" if len(tables) > MAX_SOURCE_NAMES else names
 
@@ -51,7 +52,7 @@ def with_source(url: str, source: str) -> str:
 
 @register.filter
 def and_source(source: str) -> str:
-    """Return the `source` parameter for the end of a query string, or "" if it is empty."""
+    """Return "&source=…" to append to a query string, or "" if `source` is empty."""
     return f"&{urlencode({'source': source})}" if source else ""
 
 
@@ -59,7 +60,10 @@ def and_source(source: str) -> str:
 def filter_chips(
     filters: ListFilter, objects: Mapping[str, FilterObject] | None = None, **display_values: str
 ) -> list[Chip]:
-    """Return the active terms, with titles in place of IDs. Keyword arguments override the text of other values."""
+    """Return a chip (a small label) for each active parameter of a filter, with titles in place of IDs.
+
+    Each keyword argument names a parameter, and gives the text to show instead of that parameter's value.
+    """
     return filters.chips(_get_titles(filters, objects) | display_values)
 
 
@@ -70,6 +74,7 @@ def describe_filter(filters: ListFilter, objects: Mapping[str, FilterObject] | N
 
 
 def _get_titles(filters: ListFilter, objects: Mapping[str, FilterObject] | None) -> dict[str, str]:
+    """Return the text to show for each group, run or letter in `objects`, by the name of its filter parameter."""
     titles = {}
     for name, obj in (objects or {}).items():
         if isinstance(obj, FailureGroup):

@@ -1,4 +1,4 @@
-"""Template tags for failure groups and common attributes."""
+"""Template tags for failure groups: their small charts, and the attributes that their letters have in common."""
 
 from collections.abc import Sequence
 from math import ceil
@@ -16,7 +16,11 @@ SPARKLINE_HEIGHT = 24
 
 @register.filter
 def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
-    """Return an SVG path with one bar per count, 4 pixels apart. The highest, or `peak`, is `SPARKLINE_HEIGHT` high."""
+    """Return the SVG path of a small bar chart, with one bar for each count.
+
+    The bars are 3 pixels wide with a gap of 1, and at least 2 pixels high unless their count is 0. A count of `peak`
+    reaches the full `SPARKLINE_HEIGHT`. By default, `peak` is the largest count.
+    """
     peak = peak or max(counts, default=0)
     bars = []
     for index, count in enumerate(counts):
@@ -29,7 +33,10 @@ def sparkline_path(counts: Sequence[int], peak: int = 0) -> str:
 
 @register.filter
 def percent(share: float) -> int:
-    """Convert a share to a whole percentage. Only none is 0, and only all is 100."""
+    """Convert a fraction between 0 and 1 to a whole percentage.
+
+    Only exactly 0 gives 0, and only exactly 1 gives 100. For example, 0.001 gives 1, and 0.999 gives 99.
+    """
     percentage = round(share * 100)
     if share in (0, 1):
         return percentage
@@ -38,11 +45,11 @@ def percent(share: float) -> int:
 
 @register.simple_tag
 def finding_query(filters: LetterFilter, finding: CommonAttribute) -> str:
-    """Return the query string for the letters that match both the filter and a finding."""
+    """Return the query string that narrows `filters` to the letters that have the attribute `finding`."""
     return filters.query(**finding.terms)
 
 
 @register.filter
 def row_ids(rows: Sequence[GroupRow]) -> str:
-    """Return the concatenated hexadecimal IDs of the rows' groups."""
+    """Return the IDs of the rows' groups in the format of the `ids` query parameter: hexadecimal, with no separator."""
     return "".join(row.group.pk.hex for row in rows)

@@ -1,4 +1,11 @@
-"""Template tags that keep a page from looking healthy while work is overdue, retrying or paused."""
+"""Template tags that warn the user when background work is overdue, messages are retrying or recovery is paused.
+
+Without these warnings, an empty list could suggest that nothing has failed, while failures are still waiting to be
+imported or grouped.
+
+The data comes from `reports.health.Health`, which is loaded once per request. Each query runs through `load_section`,
+which applies a timeout and returns a `Section` whose `value` is None if the query failed.
+"""
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
@@ -25,10 +32,12 @@ register = template.Library()
 
 @register.simple_tag(takes_context=True)
 def get_health(context: Any) -> Section[Health] | None:
-    """Return the state of the periodic work, or None if the user may not view the dashboard."""
-    request = context.get("request")  # The page for a server error has none, and must not use the database.
+    """Return the health of the periodic background jobs, or None if the user may not view the dashboard."""
+    # The page for a server error has no request in its context, and must not use the database.
+    request = context.get("request")
     user = getattr(request, "user", None)
-    if getattr(request, "needs_second_factor", False):  # Set by the stand-alone product.
+    # The stand-alone product sets this for a user who still has to set up two-factor authentication.
+    if getattr(request, "needs_second_factor", False):
         return None
     if user and user.has_perm(permissions.VIEW):
         return _load_health(request)
@@ -37,8 +46,12 @@ def get_health(context: Any) -> Section[Health] | None:
 
 @register.simple_tag(takes_context=True)
 def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
-    """Return why an empty list does not mean that nothing has failed, or "" if it does."""
+    """Return a sentence that warns why failures may be missing from an empty list, or "" if there is no such reason.
+
+    Pass `needs_grouping=True` for a list that shows letters only after a background job has assigned them to groups.
+    """
     health = _load_health(context["request"]).value
+    # `is not False` also gives the warning if the query failed, in which case `value` is None.
     if needs_grouping and load_section("ungrouped letters", has_ungrouped_letters).value is not False:
         return _("Some dead letters have not been grouped yet.")
     if health is None:
@@ -58,7 +71,11 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
 
 @register.inclusion_tag("deadletters/components/recovery_pause.html", takes_context=True)
 def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
-    """Say who has paused recovery and why, and offer to resume those of its sources that the user may recover."""
+    """Render the notice that says who has paused recovery and why, with a Resume button if the user may resume it.
+
+    `rows` is one pause, with a row for each source that it covers. The button resumes only those of the sources that
+    the user may recover.
+    """
     allowed = get_allowed_sources(context["request"].user, permissions.RECOVER)
     paused_sources = [row.value for row in rows]
     # An empty name (`ALL_SOURCES`) stands for every source, for which `covers` expects None.
@@ -66,6 +83,7 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
     shown_pauses = chain.from_iterable(context["health"].value.recovery_pauses)
     return {
         "pause": rows[0],
+        # The form submits this time, so that it cannot end a pause that began after the page was loaded.
         "seen_at": max(pause.paused_at for pause in shown_pauses),
         "sources": pausing.describe(paused_sources),
         "own_values": resumable_sources,
@@ -75,9 +93,10 @@ def recovery_pause(context: Any, rows: Sequence[SourcePause]) -> dict[str, Any]:
 
 @register.inclusion_tag("deadletters/recovery/_pause_all.html", takes_context=True)
 def pause_recovery_button(context: Any) -> dict[str, Any]:
-    """Offer to pause the sources that the user may recover, unless this user has paused them all.
+    """Render the button that pauses recovery for all the sources that the user may recover.
 
-    The offer stands during another user's pause, because a deploy script can end its own at any moment.
+    The button is hidden if this user has already paused them all. It is still shown during another user's pause,
+    because that pause can end at any moment, for example if a deploy script made it.
     """
     user = context["request"].user
     allowed = get_allowed_sources(user, permissions.RECOVER)
@@ -94,7 +113,10 @@ def pause_recovery_button(context: Any) -> dict[str, Any]:
 
 @register.simple_tag(takes_context=True)
 def is_recovery_paused(context: Any, sources: Iterable[str] | None, by: str | None = None) -> bool:
-    """Return True if anyone, or the user named `by`, has paused each of the sources. None stands for every source."""
+    """Return True if recovery is paused for all of `sources`. None stands for every source.
+
+    If `by` is a username, only the pauses that this user has made count.
+    """
     health = _load_health(context["request"]).value
     paused: set[str] = set()
     for rows in health.recovery_pauses if health else ():
@@ -103,9 +125,11 @@ def is_recovery_paused(context: Any, sources: Iterable[str] | None, by: str | No
 
 
 def _load_health(request: HttpRequest) -> Section[Health]:
+    """Load the `Health` report, and cache it on the request."""
+
     def load() -> Health:
         health = Health()
-        # Their queries need the section's timeout too.
+        # Evaluate these cached properties now, so that their queries run under the timeout of `load_section`.
         health.problems, health.behind_sources, health.recovery_pauses  # noqa: B018
         return health
 

@@ -1,4 +1,8 @@
-"""Template tags for the letter list and its rows."""
+"""Template tags for the letter list and its rows.
+
+A page has up to 100 rows, which often differ in little more than their IDs. To render them quickly, `describe_rows`
+computes their values in Python and reuses those that repeat, and `once_per` reuses their HTML.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -25,10 +29,12 @@ from deadletters.web.common.http import get_list_url
 register = template.Library()
 
 _get_triage_key = attrgetter("source_table", *TRIAGE_COLUMNS)
-"""Returns the values that decide a row's status and actions."""
+"""Returns the fields of a letter that determine its status and actions. Letters with equal keys share both."""
 
 
 class _OncePerNode(template.Node):
+    """The node of the `once_per` tag. It caches its output by key while the template is being rendered."""
+
     def __init__(self, key: FilterExpression, nodelist: template.NodeList) -> None:
         self.key = key
         self.nodelist = nodelist
@@ -42,13 +48,19 @@ class _OncePerNode(template.Node):
 
 @register.tag
 def once_per(parser: Parser, token: Token) -> template.Node:
-    """In a loop, render a block once for each value of the argument. Nothing else in the block may vary."""
+    """Render a block once for each distinct value of the argument, and reuse the HTML when that value recurs.
+
+    Use it in a loop, as `{% once_per row.status %}…{% endonce_per %}`. The block's output must depend only on the
+    argument.
+    """
     nodelist = parser.parse(["endonce_per"])
     parser.delete_first_token()
     return _OncePerNode(parser.compile_filter(token.split_contents()[1]), nodelist)
 
 
 class _Status(NamedTuple):
+    """The values in a row's status cell. As a tuple it is hashable, so it can be the argument of `once_per`."""
+
     value: int
     note: str
     owner: str | None
@@ -56,11 +68,15 @@ class _Status(NamedTuple):
 
 @register.simple_tag(takes_context=True)
 def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[dict[str, Any]]:
-    """Return the masked values that `letters/_rows.html` shows. Those that rows have in common are computed once."""
+    """Return a dictionary of masked display values for each row of the letter list, for `letters/_rows.html`.
+
+    Values that several rows have in common, such as their actions, are computed only once.
+    """
     user = context["request"].user
     now = context["now"]
     filters = context.get("filters")
     message = context.get("row_message")
+    # The `in` parameter tells a letter's page which filtered list the user came from.
     query = f"?{urlencode({'in': filters.query()})}" if filters else ""
     detail_url = _reverse_for_any_id("letter_detail")
     action_url = _reverse_for_any_id("letter_row_action")
@@ -76,7 +92,7 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
             triage_by_key[key] = _describe_triage(letter, user)
         described.append(
             {
-                "id": escape(letter_id),  # Once, rather than at each use.
+                "id": escape(letter_id),  # Escaped once here, rather than at each use in the template.
                 "version": str(letter.row_version),
                 "url": detail_url(letter_id) + query,
                 "action_url": escape(action_url(letter_id)),
@@ -96,7 +112,10 @@ def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[
 
 
 def _reverse_for_any_id(name: str) -> Callable[[str], str]:
-    """Return a function from a letter's ID to its URL, which is much faster than calling `reverse()` for each."""
+    """Return a function that builds the URL of the view `name` from a letter's ID.
+
+    The function only joins strings, which is much faster than calling `reverse()` for every row.
+    """
     placeholder = str(UUID(int=0))
     start, _id, end = reverse(f"deadletters:{name}", args=[placeholder]).rpartition(placeholder)
     return lambda letter_id: start + letter_id + end
@@ -108,7 +127,10 @@ def _describe_route(source: str, destination: str | None) -> str:
 
 
 def _describe_triage(letter: DeadLetter, user: Any) -> dict[str, Any]:
-    """Return a letter's status, and the actions without input that the user can apply to it."""
+    """Return the display values for a letter's status, its Recover button and its menu of actions.
+
+    The menu has only the actions that the user may apply, and that need no further input.
+    """
     actions = [
         action
         for action in get_buttons(letter)
@@ -122,7 +144,7 @@ def _describe_triage(letter: DeadLetter, user: Any) -> dict[str, Any]:
 
 
 def _get_status_note(letter: DeadLetter) -> str:
-    """Describe an operator's decision that the status alone does not show. Returns "" if there is none."""
+    """Return a remark to show with a letter's status, such as "Hold if it fails", or "" if there is none."""
     if letter.recovery_status == RecoveryStatus.HELD and letter.held_by_group:
         return _("With its group")
     is_recovering = letter.recovery_status == RecoveryStatus.RECOVERING
@@ -147,21 +169,25 @@ def list_url_without(filters: LetterFilter, name: str) -> str:
 
 @register.filter
 def total_label(count: LetterCount | None) -> str:
-    """Return "1,200", or "10,000+" if counting stopped early. Returns "" if counting failed."""
+    """Format a letter count as "1,200", or as "10,000+" if counting stopped early. Return "" if counting failed."""
     if count is None:
         return ""
+    # A capped count stops at one more than its limit.
     return f"{count.total - 1:,}+" if count.is_capped else f"{count.total:,}"
 
 
 @register.filter
 def may_have_recoverable(count: LetterCount | None) -> bool:
-    """Return False only if a complete count found no open or held letter."""
+    """Return True if the counted letters may include open or held ones, which can be recovered.
+
+    The result is also True if counting failed (`count` is None) or stopped at its limit.
+    """
     return count is None or count.is_capped or count.recoverable > 0
 
 
 @register.filter
 def recover_all_label(count: LetterCount | None) -> str:
-    """Return the label of the button that recovers all matches. It contains a number only if that number is exact."""
+    """Return the label of the button that recovers all matching letters, with their number if that is known exactly."""
     if count is None or count.is_capped or not count.is_recoverable_exact:
         return _("Recover all matching")
     return _("Recover %(letters)s") % {"letters": letter_count(count.recoverable)}

@@ -1,4 +1,8 @@
-"""The overview's notice about the tasks that log their errors. It makes one query."""
+"""The overview's notice about tasks that log an error and then return normally.
+
+Such a task does not fail, so it gets no dead letter unless a developer opts the task in to that. See
+`reports.logged_errors`.
+"""
 
 from functools import partial
 from typing import Any
@@ -13,7 +17,11 @@ register = template.Library()
 
 @register.inclusion_tag("deadletters/overview/_logged_errors.html")
 def uncaptured_errors(source: str | None = None) -> dict[str, Any]:
-    """Point out the sources whose logged errors get no letters."""
+    """Render a notice that lists the sources whose tasks log errors without getting a dead letter.
+
+    A task is left out if a developer has already configured whether its logged errors become letters. `source` limits
+    the check to one source.
+    """
     section = load_section("logged errors", partial(list_logged_errors, source or None))
     sources = section.value or []
     return {

@@ -1,4 +1,8 @@
-"""Template tags that decide which actions to offer to a user whose permissions may be limited to sources."""
+"""Template tags that decide which actions to offer to a user.
+
+A user can have a permission for only some sources. `AllowedSources` is the set of those sources (see
+`base.source_permissions`). These tags only affect what a page shows. The services enforce the permissions.
+"""
 
 from collections.abc import Iterable
 from typing import Any
@@ -19,18 +23,22 @@ register.filter("covers", source_permissions.AllowedSources.covers)
 
 @register.filter
 def sources_for(user: Any, permission: str) -> source_permissions.AllowedSources:
+    """Return the sources for which the user has the permission."""
     return source_permissions.get_allowed_sources(user, permission)
 
 
 @register.filter
 def may_match(allowed: source_permissions.AllowedSources, filters: LetterFilter) -> bool:
-    """Return False if the filter can select no letter of the allowed sources."""
+    """Return True if `filters` could select a letter from one of the `allowed` sources."""
     return filters.source_table in allowed if filters.source_table else bool(allowed)
 
 
 @register.simple_tag(takes_context=True)
 def count_permitted(context: template.Context, row: GroupRow | BacklogRow, status: str, permission: str) -> int:
-    """Count the letters of a row that have a status, such as "open", and for which the user has a permission."""
+    """Count a list row's letters that have `status`, such as "open", and for which the user has `permission`.
+
+    If the row is filtered to one source (`row.source`), only that source is counted.
+    """
     allowed = source_permissions.get_allowed_sources(context["request"].user, permission)
     by_source = row.all_sources.by_source
     sources = [row.source] if row.source else by_source
@@ -44,14 +52,21 @@ def count_permitted(context: template.Context, row: GroupRow | BacklogRow, statu
 
 @register.simple_tag(takes_context=True)
 def may_act_on(context: template.Context, row: GroupRow, *permissions: str) -> bool:
-    """Return True if the user has all of the permissions for one of the sources of a row's letters."""
+    """Return True if the user has all the `permissions` for at least one source of a group's letters.
+
+    If the row is filtered to one source (`row.source`), only that source is considered.
+    """
     allowed = source_permissions.get_allowed_sources(context["request"].user, *permissions)
     return any(source in allowed and row.source in (None, source) for source in row.all_sources.by_source)
 
 
 @register.inclusion_tag("deadletters/components/refusal.html", takes_context=True)
 def refusal(context: template.Context, sources: Iterable[str] | str | None, *permissions: str) -> dict[str, Any]:
-    """Say why the user's limits forbid actions on one source, on several, or on all (None), if they do."""
+    """Render a notice that explains why actions are unavailable to a user whose permissions cover only some sources.
+
+    The notice appears if the user has one of the `permissions`, but not for all of `sources`. `sources` is the name of
+    one source, several names, or None for every source.
+    """
     names = [sources] if isinstance(sources, str) else sources
     for permission in permissions:
         explanation = source_permissions.explain_refusal(context["request"].user, permission, names)

@@ -1,4 +1,7 @@
-"""Template tags and filters for queued messages and pauses."""
+"""Template tags and filters for the built-in queues: their messages, perspectives, pauses and lanes.
+
+A *lane* is the part of a queue that has one message type, destination or perspective.
+"""
 
 from datetime import datetime
 from typing import Any
@@ -24,6 +27,7 @@ from queues.perspectives.status import State
 
 register = template.Library()
 
+# The (icon name, label) of each state of a queued message.
 _STATES = {
     "waiting": ("arrow", gettext_lazy("Waiting")),
     "in_flight": ("running", gettext_lazy("In flight")),
@@ -33,6 +37,7 @@ _STATES = {
     "paused": ("pause", gettext_lazy("Paused")),
     "stopped": ("stop", gettext_lazy("Stopped")),
 }
+# The (CSS class, icon name, label) of each state of a perspective.
 _PERSPECTIVE_STATES = {
     State.RETIRED: ("", "stop", gettext_lazy("Retired")),
     State.MISSING: ("health-bad", "warning", gettext_lazy("Missing")),
@@ -52,6 +57,7 @@ _PERSPECTIVE_STATES = {
     State.INCOMPLETE: ("message-delayed", "warning", gettext_lazy("Incomplete")),
     State.UP_TO_DATE: ("health-good", "state-recovered", gettext_lazy("Up to date")),
 }
+# For each queue, the query parameter that filters its message list to one lane.
 _LANE_FILTERS: dict[str, str] = {Source.INBOX: "type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective"}
 _DELAY_REASONS = {
     "sent": gettext_lazy("Scheduled by the sender"),
@@ -80,25 +86,28 @@ def perspective_state(state: State) -> dict[str, Any]:
 
 @register.filter
 def is_all_streams(stream_id: UUID | None) -> bool:
-    """Return True for the single stream in which a sequential perspective queues its events."""
+    """Return True if `stream_id` is the placeholder `ALL_STREAMS`, rather than the ID of a real stream.
+
+    A sequential perspective queues the events of all streams under that one ID.
+    """
     return stream_id == ALL_STREAMS
 
 
 @register.filter
 def age(since: datetime, now: datetime) -> str:
-    """Format the time that has passed, such as "5 min"."""
+    """Format the time between `since` and `now`, for example as "5 min"."""
     return format_duration(max(int((now - since).total_seconds()), 0))
 
 
 @register.filter
 def delay_reason_label(reason: str) -> str:
-    """Explain a `QueuedMessage.delay_reason`."""
+    """Return the label that says why a queued message is not due yet, given its `QueuedMessage.delay_reason`."""
     return str(_DELAY_REASONS.get(reason) or _("Not due yet"))
 
 
 @register.filter
 def pause_scope_label(pause: SourcePause) -> str:
-    """Name the kind of thing that a pause applies to."""
+    """Return the label of a pause's scope: "Whole queue", "Destination", "Perspective" or "Message type"."""
     if pause.kind == PauseKind.SOURCE:
         return _("Whole queue")
     if pause.kind == PauseKind.DESTINATION:
@@ -108,13 +117,17 @@ def pause_scope_label(pause: SourcePause) -> str:
 
 @register.filter
 def capped_count(count: int) -> str:
-    """Format the result of a count that stops above `COUNT_CAP`."""
+    """Format a count with thousands separators. A count above `COUNT_CAP` is shown as that limit with a "+"."""
     return f"{COUNT_CAP:,}+" if count > COUNT_CAP else f"{count:,}"
 
 
 @register.filter
 def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str, Any, str]]:
-    """Return (state, label, formatted count) for each state. A count from a partial scan is shown as "12+" or "?"."""
+    """Return a (state, label, formatted count) tuple for each state of a queue's messages.
+
+    `depth` may be based on a scan of only part of the queue. An incomplete count is shown as "12+", or as "?" if the
+    scan found no such message. The exact number of retrying messages is taken from `lanes`, if they were loaded.
+    """
     rows = []
     for state, count in {**depth.counts, "paused": depth.paused}.items():
         text = f"{count:,}"
@@ -129,20 +142,23 @@ def state_counts(depth: Depth, lanes: CursorPage[Lane] | None) -> list[tuple[str
 
 @register.filter
 def lane_url(lane: Lane) -> str:
-    """Return the list of a lane's messages. A masked name must not be in a URL, so that leads to the whole queue."""
+    """Return the URL of the message list, filtered to one lane (a message type, destination or perspective).
+
+    If the lane's name is empty or contains a secret, return the URL of the whole queue's list instead.
+    """
     query = {_LANE_FILTERS[lane.source]: lane.name} if is_nameable(lane) else {}
     return f"{reverse('deadletters:message_list', args=[SHORT_NAMES[lane.source]])}?{urlencode(query)}"
 
 
 @register.filter
 def is_nameable(lane: Lane) -> bool:
-    """Return True if a link or form may contain a lane's name."""
+    """Return True if a lane has a name that contains no secret, so that a link or form may include the name."""
     return bool(lane.name) and mask_text(lane.name) == lane.name
 
 
 @register.filter
 def pause_scope(lane: Lane) -> str:
-    """Return the `scope` of the form that pauses a lane."""
+    """Return the value of `PauseForm.scope` that pauses this lane, such as "destination" for a lane of the outbox."""
     return next(
         name
         for name, (source, kind, _label) in PAUSE_SCOPES.items()
@@ -152,7 +168,7 @@ def pause_scope(lane: Lane) -> str:
 
 @register.inclusion_tag("deadletters/queues/_lane_chart.html")
 def lane_chart(lane: Lane) -> dict[str, Any]:
-    """Render a lane's hourly attempts. The failures are drawn over the lower part of each bar."""
+    """Render a bar chart of a lane's attempts per hour. The lower part of each bar shows the failed attempts."""
     totals = [successes + failures for successes, failures in zip(lane.successes, lane.failures, strict=True)]
     return {
         "all_path": sparkline_path(totals),

@@ -38,7 +38,7 @@ _RUN_ICONS = {"ready": "clock", "paused": "pause", "stopped": "stop", "finished"
 
 @register.inclusion_tag("deadletters/components/state_chip.html", takes_context=True)
 def run_state(context: Any, run: RecoveryRun) -> dict[str, Any]:
-    """Render the state of a run."""
+    """Render the state of a run. A running run is shown as "Recovery paused" while all its sources are paused."""
     if run.state == RunState.RUNNING and not run.stop_reason and is_recovery_paused(context, run.sources):
         return {"css_class": "run-paused", "icon_name": "pause", "label": _("Recovery paused")}
     icon_name = _RUN_ICONS.get(run.state, "state-recovering")
@@ -54,13 +54,13 @@ def item_state(state: str) -> dict[str, Any]:
 
 @register.simple_tag
 def meter(counts: Mapping[str, int], width: int = METER_WIDTH, height: int = 12) -> progress.Meter:
-    """Lay out item counts by state as a stacked bar."""
+    """Compute the segments of a stacked bar that shows how many of a run's letters are in each state."""
     return progress.meter(counts, width=width, height=height)
 
 
 @register.inclusion_tag("deadletters/recovery/_outcome_bar.html")
 def outcome_bar(counts: Mapping[str, int]) -> dict[str, Any]:
-    """Render item counts by state as a small stacked bar with a legend."""
+    """Render a small stacked bar with a legend, which shows how many of a run's letters are in each state."""
     return {"meter": meter(counts), "with_legend": True}
 
 
@@ -75,13 +75,16 @@ def run_duration(run: RecoveryRun, now: datetime) -> str:
 
 @register.filter
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
-    """Describe the letters that a run selected, with the title of `group` in place of its id."""
+    """Return a masked title for a run, which describes the letters that the run was created for.
+
+    If the run's `group` is given, the title names that group by its error instead of by its ID.
+    """
     title = masked(describe_scope(run))
     if group:
         quoted = f"“{shorten(group_title(group), MAX_GROUP_TITLE)}”"
-        if run.has_gate:
+        if run.has_gate:  # The recovery policies started this run, and its description names only the source.
             title = f"{title}: {quoted}"
-        elif run.scope == {"filter": {"group": str(run.group_id)}}:
+        elif run.scope == {"filter": {"group": str(run.group_id)}}:  # The group is the only filter.
             title = _("Group %(title)s") % {"title": quoted}
         elif run.group_id:
             title = title.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)

@@ -1,4 +1,4 @@
-"""Tags that take a letter to its logs, a ticket or a chat."""
+"""Template tags that link a letter to its logs, and that format its failure for pasting into a ticket or a chat."""
 
 from django import template
 
@@ -12,7 +12,7 @@ register.simple_tag(sharing.get_log_urls)
 
 @register.simple_tag(takes_context=True)
 def failure_markdown(context: template.RequestContext, letter: DeadLetter, target: DeadLetter | FailureGroup) -> str:
-    """Return a letter's masked failure as Markdown, with the URL of the letter or of its group."""
+    """Return a letter's masked failure as Markdown. It links to `target`, which is the letter itself or its group."""
     base_url = conf().base_url or context.request.build_absolute_uri("/")
     url = base_url.rstrip("/") + target.get_absolute_url()
     return sharing.format_markdown(url, sharing.describe_failure(letter))

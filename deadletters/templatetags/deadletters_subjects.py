@@ -1,4 +1,4 @@
-"""Template filters for counts of subjects."""
+"""Template filters for the types of subjects, such as "order" in the text "12 orders"."""
 
 import re
 
@@ -10,7 +10,9 @@ from queues.masking.text import mask_text
 
 register = template.Library()
 
-# Subject types are identifiers from the application's code, so they get English plurals in every language.
+# (pattern, replacement) pairs, of which the first match applies: "box" becomes "boxes", "company" becomes "companies",
+# and "order" becomes "orders". Subject types are identifiers from the application's code, so they get English plurals
+# in every language.
 _PLURALS = ((r"(ss|us|x|ch|sh)$", r"\1es"), (r"([^aeou])y$", r"\1ies"), (r"([a-rt-z])$", r"\1s"))
 
 
@@ -28,5 +30,8 @@ def type_noun(subject_type: str, count: int) -> str:
 
 @register.filter
 def type_parameter(subject_type: str) -> str:
-    """Return the `subject_type` parameter for a type, or "" if no filter selects it or it contains a secret."""
+    """Return the value of the `subject_type` query parameter that filters by this type, or "" if there is none.
+
+    A type has no such value if it contains a secret, has surrounding whitespace or is too long for the filter.
+    """
     return subject_type if subject_type == mask_text(subject_type).strip()[:MAX_NAME] else ""
