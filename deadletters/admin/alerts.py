@@ -22,7 +22,7 @@ from deadletters.models.letters import TYPE_PREFIX
 from deadletters.triage.groups.queries.examples import find_example
 from deadletters.triage.letters.queries.sources import get_source_choices
 
-TEST = "_test"
+TEST_BUTTON = "_test"
 """Name of the "Save and send a test" submit button."""
 KINDS_BY_FIELD = {
     "scope": (),  # No condition needs these three, because they have defaults.
@@ -51,14 +51,13 @@ class AlertRuleForm(OptimisticLockForm):
 
     def clean(self) -> None:
         super().clean()
-        if self.cleaned_data.get("kind") == AlertKind.CONNECTOR_SILENT and is_queue(
-            self.cleaned_data.get("source", "")
-        ):
+        kind = self.cleaned_data.get("kind")
+        if kind == AlertKind.CONNECTOR_SILENT and is_queue(self.cleaned_data.get("source", "")):
             message = "This source is a queue and has no connector. Use the condition “Workers silent”."
             self.add_error("source", forms.ValidationError(message, code="no_connector"))
         for name, kinds in KINDS_BY_FIELD.items():
             if name in self.cleaned_data and not self.cleaned_data[name]:
-                if self.cleaned_data.get("kind") in kinds:
+                if kind in kinds:
                     self.add_error(name, forms.ValidationError("This condition needs a value.", code="required"))
                 else:
                     self.cleaned_data[name] = getattr(self.instance, name)
@@ -106,12 +105,14 @@ class AlertRuleAdmin(AuditedAdmin):
             forget_notifications(obj)
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
-        if TEST in request.POST:
+        if TEST_BUTTON in request.POST:
             return self._send_test(request, obj)
         return super().response_add(request, obj, post_url_continue)
 
     def response_change(self, request: HttpRequest, obj: Any) -> HttpResponse:
-        return self._send_test(request, obj) if TEST in request.POST else super().response_change(request, obj)
+        if TEST_BUTTON in request.POST:
+            return self._send_test(request, obj)
+        return super().response_change(request, obj)
 
     def _send_test(self, request: HttpRequest, rule: AlertRule) -> HttpResponse:
         actor = log.authorize(request.user, permissions.VIEW)

@@ -45,7 +45,8 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
         try:
             if request.method == "POST":
                 check_body(request, FORM_TYPES)
-            with log.attribute_to(request), transaction.atomic() if request.method == "POST" else nullcontext():
+            atomic_if_post = transaction.atomic() if request.method == "POST" else nullcontext()
+            with log.attribute_to(request), atomic_if_post:
                 return protected_view(request, *args, **kwargs)
         except UnreadableBody as error:
             return HttpResponse(str(error), status=error.status, content_type="text/plain; charset=utf-8")
@@ -96,17 +97,21 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         Every change also needs the view permission, because its form shows the data.
         """
         allowed = get_allowed_sources(request.user, permissions.VIEW, *needed)
-        if allowed.is_all or not allowed or not self.has_sources:
-            return allowed.is_all
+        if allowed.is_all:
+            return True
+        if not allowed or not self.has_sources:
+            return False
         return obj is None or allowed.covers(self.get_sources(obj))
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         """Explain why a row is read-only, if that is because the user's permissions are limited to other sources."""
-        if (obj := kwargs.get("obj")) and not self.has_change_permission(request, obj):
-            needed = [name for name in self.get_permissions("change") if request.user.has_perm(name)]
-            refusals = (explain_refusal(request.user, name, self.get_sources(obj)) for name in needed)
-            if refusal := next(filter(None, refusals), ""):
-                self.message_user(request, refusal, messages.WARNING)
+        obj = kwargs.get("obj")
+        if obj and not self.has_change_permission(request, obj):
+            granted = [name for name in self.get_permissions("change") if request.user.has_perm(name)]
+            for permission in granted:
+                if refusal := explain_refusal(request.user, permission, self.get_sources(obj)):
+                    self.message_user(request, refusal, messages.WARNING)
+                    break
         return super().render_change_form(request, context, *args, **kwargs)
 
     def log_addition(self, request: HttpRequest, obj: Any, message: Any) -> Any:

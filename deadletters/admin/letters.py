@@ -145,11 +145,13 @@ class DeadLetterAdmin(TriageAdmin):
     def get_search_filter(self, term: str) -> Q:
         """Also match the letters of a subject, by its whole ID with or without its type."""
         condition = super().get_search_filter(term)
-        if not (keys := [subject.key for subject in find_exact(SubjectFilter(q=term))]):
+        subject_keys = [subject.key for subject in find_exact(SubjectFilter(q=term))]
+        if not subject_keys:
             return condition
         # With OR instead of UNION, PostgreSQL would read every letter.
-        of_subjects = DeadLetterSubject.objects.filter(subject_key__in=keys).values("dead_letter_id")
-        return Q(pk__in=of_subjects.union(DeadLetter.objects.filter(condition).order_by().values("pk")))
+        ids_by_subject = DeadLetterSubject.objects.filter(subject_key__in=subject_keys).values("dead_letter_id")
+        ids_by_field = DeadLetter.objects.filter(condition).order_by().values("pk")
+        return Q(pk__in=ids_by_subject.union(ids_by_field))
 
     def prepare_rows(self, rows: Sequence[DeadLetter]) -> None:
         load_error_lines(rows)
@@ -163,7 +165,8 @@ class DeadLetterAdmin(TriageAdmin):
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         fieldsets = super().get_fieldsets(request, obj)
         if not self.has_change_permission(request, obj):
-            fieldsets[0][1]["fields"].remove("action")
+            _heading, triage_section = fieldsets[0]
+            triage_section["fields"].remove("action")
         return fieldsets
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
@@ -182,7 +185,8 @@ class DeadLetterAdmin(TriageAdmin):
         return form_class
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> ChangeSet:
-        return change_letter(dead_letter_id=obj.pk, action=kwargs["changes"].pop("action", ""), **kwargs)
+        action = kwargs["changes"].pop("action", "")
+        return change_letter(dead_letter_id=obj.pk, action=action, **kwargs)
 
     @admin.display(description="retried on builds")
     def retried_builds(self, letter: DeadLetter) -> str:

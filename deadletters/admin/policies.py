@@ -71,7 +71,9 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         return [obj.source] if obj.source else None
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        return [*FIELDS, *(["version"] if obj and self.has_change_permission(request, obj) else [])]
+        if obj and self.has_change_permission(request, obj):
+            return [*FIELDS, "version"]
+        return list(FIELDS)
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
         return {}  # Django takes initial values from the URL, but a link must not choose the mode.
@@ -100,18 +102,19 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         return super().delete_view(request, object_id, {**(extra_context or {}), "effects": effects})
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
-        self._report(request, policies.save_policy(obj, user=request.user, version=form.cleaned_data["version"]))
+        cancellation = policies.save_policy(obj, user=request.user, version=form.cleaned_data["version"])
+        self._report_cancellation(request, cancellation)
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
-        self._report(request, policies.delete_policy(obj.pk, user=request.user))
+        self._report_cancellation(request, policies.delete_policy(obj.pk, user=request.user))
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         cancellation = Cancellation()
         for policy in queryset:  # No row is locked, because the service's lock must come first.
             cancellation |= policies.delete_policy(policy.pk, user=request.user)
-        self._report(request, cancellation)
+        self._report_cancellation(request, cancellation)
 
-    def _report(self, request: HttpRequest, cancellation: Cancellation) -> None:
+    def _report_cancellation(self, request: HttpRequest, cancellation: Cancellation) -> None:
         if cancellation:
             level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.INFO
             self.message_user(request, cancellation.describe(), level)
@@ -184,7 +187,8 @@ class SourcePauseAdmin(AuditedAdmin):
             pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
             return
         values = {name: getattr(obj, name) for name in (*self.immutable_fields, "reason", "until")}
-        obj.pk = pause_services.pause(**values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"]).pk
+        pause = pause_services.pause(**values, user=request.user, allow_unknown=form.cleaned_data["allow_unknown"])
+        obj.pk = pause.pk
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
@@ -209,7 +213,9 @@ class LegalHoldForm(OptimisticLockForm):
         subject_type = cleaned["subject_type"] = cleaned.get("subject_type") or None
         subject_id = cleaned["subject_id"] = cleaned.get("subject_id") or None
         targets = [cleaned.get("dead_letter_id"), cleaned.get("group_id"), subject_type]
-        if sum(map(bool, targets)) != 1 or bool(subject_type) != bool(subject_id):
+        entered_targets = [target for target in targets if target]
+        is_subject_incomplete = bool(subject_type) != bool(subject_id)
+        if len(entered_targets) != 1 or is_subject_incomplete:
             # A field error, unlike a non-field error, stops Django from also reporting the database constraint.
             message = "Enter exactly one target: a letter ID, a group ID, or a subject type and ID."
             self.add_error("dead_letter_id", ValidationError(message, code="invalid_target"))
@@ -257,7 +263,8 @@ class LegalHoldAdmin(AuditedAdmin):
         if not change:
             obj.placed_by = request.user.get_username()
         elif form.cleaned_data.get("lift"):
-            obj.lifted_by, obj.lifted_at = request.user.get_username(), timezone.now()
+            obj.lifted_by = request.user.get_username()
+            obj.lifted_at = timezone.now()
         super().save_model(request, obj, form, change)
 
     def get_audit_targets(self, obj: LegalHold) -> Mapping[str, Any]:

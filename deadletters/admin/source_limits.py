@@ -56,7 +56,11 @@ class SourceLimitAdmin(AuditedAdmin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         # Moving a limit to another group would lift it from the first.
-        return ["auth_group", *super().get_fields(request, obj)[1:]] if obj else super().get_fields(request, obj)
+        fields = super().get_fields(request, obj)
+        if not obj:
+            return fields
+        _auth_group_id, *other_fields = fields
+        return ["auth_group", *other_fields]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return ["auth_group", "auth_group_id"] if obj else []

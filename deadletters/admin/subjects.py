@@ -12,7 +12,7 @@ from deadletters.contents.subjects.fields import preview_rule
 from deadletters.models import SubjectRule
 from deadletters.triage.letters.queries.sources import get_source_choices
 
-PREVIEW = "_preview"
+PREVIEW_BUTTON = "_preview"
 """Name of the "Preview" submit button."""
 
 
@@ -30,9 +30,9 @@ class SubjectRuleForm(OptimisticLockForm):
 
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
-        if is_valid and PREVIEW in self.data:
+        if is_valid and PREVIEW_BUTTON in self.data:
             self.preview = preview_rule(self.instance)
-        return is_valid and PREVIEW not in self.data
+        return is_valid and PREVIEW_BUTTON not in self.data
 
 
 @admin.register(SubjectRule)
