@@ -168,8 +168,8 @@ ACTIONS = {
 }
 """`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
-_CANCELLATION = ("withdrawn", "too_late", "has_more")
-_WITH_COUNTS = (
+_CANCELLATION_KEYS = ("withdrawn", "too_late", "has_more")
+_ACTIONS_WITH_COUNTS = (
     "bulk_triage",
     "bulk_messages",
     "run_start",
@@ -216,7 +216,10 @@ class FieldChange(NamedTuple):
 
 def get_action_label(code: str) -> str:
     """Return the short name of an action code, such as "Start run" for "run_start"."""
-    return str(ACTIONS[code][0]) if code in ACTIONS else get_title(code)
+    if code not in ACTIONS:
+        return get_title(code)
+    label, _summary = ACTIONS[code]
+    return str(label)
 
 
 def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[FieldChange]:
@@ -237,7 +240,8 @@ def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[F
 
 def describe(action: OperatorAction) -> str:
     """Summarize an entry in one line, such as "Changed owner: olga → vera". The caller must mask the result."""
-    code, before, after = action.action, _as_mapping(action.before), _as_mapping(action.after)
+    code = action.action
+    before, after = _as_mapping(action.before), _as_mapping(action.after)
     if code not in ACTIONS or (code in ("recover", "export") and not after):
         return get_action_label(code)
     if code == "triage" and after:
@@ -245,32 +249,33 @@ def describe(action: OperatorAction) -> str:
 
     summary = _get_summary_format(code, before, after) % _get_summary_values(code, before, after)
 
-    if _has_third_mode(before) != _has_third_mode(after):
-        summary = _describe_third_mode(summary, before, after)
+    if _has_repeat_mode(before) != _has_repeat_mode(after):
+        summary = _describe_repeat_mode(summary, before, after)
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
-    if code in _WITH_COUNTS or "withdrawn" in after:
+    if code in _ACTIONS_WITH_COUNTS or "withdrawn" in after:
         return ", ".join([summary, *_format_counts(after)])
     return summary
 
 
 def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
     # A new status implies the request that led to it.
-    hidden = (*_CANCELLATION, "operator_disposition") if "recovery_status" in after else _CANCELLATION
-    changes = [f"{each.label}: {each.before or '–'} → {each.after}" for each in get_changes(action, hidden)]
+    hidden = (*_CANCELLATION_KEYS, "operator_disposition") if "recovery_status" in after else _CANCELLATION_KEYS
+    changes = [f"{change.label}: {change.before or '–'} → {change.after}" for change in get_changes(action, hidden)]
     summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the request")
     return ", ".join([summary, *_format_counts(after)])
 
 
-def _has_third_mode(policy: Mapping[str, Any]) -> bool:
+def _has_repeat_mode(policy: Mapping[str, Any]) -> bool:
     # Entries never change, so older ones have the checkbox that the mode has replaced.
     return policy.get("mode") == PolicyMode.REPEAT or bool(policy.get("is_safe_to_repeat"))
 
 
-def _describe_third_mode(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    if _has_third_mode(after):
-        policy, text = after, _("%(summary)s, which recovers %(task)s of %(source)s even if it may have done its work")
+def _describe_repeat_mode(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    if _has_repeat_mode(after):
+        policy = after
+        text = _("%(summary)s, which recovers %(task)s of %(source)s even if it may have done its work")
     else:
         policy = before
         text = _("%(summary)s, which no longer recovers %(task)s of %(source)s if it may have done its work")
@@ -296,12 +301,15 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
             return _("Saved and shared the view “%(view)s”")
         case "change_view" if before.get("shared") != after.get("shared"):
             return _("Shared the view “%(view)s”") if after.get("shared") else _("Unshared the view “%(view)s”")
-    return str(ACTIONS[code][1])
+    _label, summary = ACTIONS[code]
+    return str(summary)
 
 
 def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> Mapping[str, str]:
     """Return the values for the placeholders of a summary. A value that was not recorded is empty."""
-    recorded = before if code == "policy_deleted" else after or before  # Its `after` has the effect on letters.
+    recorded = after or before
+    if code == "policy_deleted":  # `after` holds the deletion's effect on letters, and only `before` has the policy.
+        recorded = before
     values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
     for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])

@@ -145,7 +145,8 @@ def record_many(
         fixed_after, after = _split_values(action, columns.pop("after", None))
         text = None
         if before or after or reason:
-            if (key := json.dumps([before, after])) not in texts:
+            key = json.dumps([before, after])  # Entries with the same text share one `AuditText`.
+            if key not in texts:
                 texts[key] = AuditText(before=before, after=after, reason=reason)
             text = texts[key]
         rows.append(OperatorAction(**shared, **columns, fixed_before=fixed_before, fixed_after=fixed_after, text=text))
@@ -194,7 +195,9 @@ def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None
         .filter(action_prefix=action, actor_id=actor.id, at__gt=Now() - DENIAL_WINDOW)
         .values_list("after", "ip_address", "token_id")[:MAX_DENIALS]
     )
-    if len(recent) == MAX_DENIALS or (after and (after, client["ip_address"], client["token_id"]) in recent):
+    if len(recent) == MAX_DENIALS:
+        return
+    if after and (after, client["ip_address"], client["token_id"]) in recent:
         return
     if len(recent) == MAX_DENIALS - 1:
         after = {**(after or {}), "limit_reached": True}
@@ -204,7 +207,9 @@ def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None
 def _describe_client() -> dict[str, Any]:
     request = _current_request.get()
     token_id = getattr(getattr(request, "auth", None), "token_key", "")  # REST framework sets `auth`.
-    name = token_id and TokenName.objects.filter(pk=token_id).values_list("name", flat=True).first()
+    name = None
+    if token_id:
+        name = TokenName.objects.filter(pk=token_id).values_list("name", flat=True).first()
     address = get_client_address(request) if request else None
     return {"ip_address": address, "token_id": token_id, "token_name": name or ""}
 
@@ -216,4 +221,5 @@ def _split_values(action: str, values: Mapping[str, Any] | None) -> tuple[Any, A
     fixed = {
         key: value for key, value in values.items() if key in FIXED_KEYS or not value or isinstance(value, int | float)
     }
-    return fixed, {key: value for key, value in values.items() if key not in fixed} or None
+    erasable = {key: value for key, value in values.items() if key not in fixed}
+    return fixed, erasable or None

@@ -98,8 +98,12 @@ def get_actions_by_others(since: datetime, limit: int, *, user: Any) -> Sequence
 def iter_chunks(filters: AuditFilter, limit: int, *, user: Any, now: datetime) -> Iterator[Sequence[AuditEntry]]:
     """Yield up to `limit` matching entries in chunks, with one query per chunk."""
     actions = _filter_actions(filters, user, now)
-    cursor, remaining = filters.after, limit
-    while remaining > 0 and (entries := _load_entries(actions, user, cursor, min(EXPORT_CHUNK_SIZE, remaining))):
+    cursor = filters.after
+    remaining = limit
+    while remaining > 0:
+        entries = _load_entries(actions, user, cursor, min(EXPORT_CHUNK_SIZE, remaining))
+        if not entries:
+            return
         yield entries
         cursor = entries[-1].cursor
         remaining -= len(entries)
@@ -122,9 +126,13 @@ def get_distinct_values(column: Literal["actor", "action"], *, user: Any) -> lis
 
     This is a loose index scan: it costs one index lookup per value, where DISTINCT would read every row.
     """
-    value, table = f"left({column}, {NAME_PREFIX})", OperatorAction._meta.db_table
-    hidden = list(_get_hidden_prefixes(user))
-    return fetch_distinct(table, value, where="NOT action ^@ ANY (%(hidden)s)", limit=MAX_SUGGESTIONS, hidden=hidden)
+    return fetch_distinct(
+        OperatorAction._meta.db_table,
+        f"left({column}, {NAME_PREFIX})",  # The indexed expression.
+        where="NOT action ^@ ANY (%(hidden)s)",  # ^@ is PostgreSQL's "starts with" operator.
+        limit=MAX_SUGGESTIONS,
+        hidden=list(_get_hidden_prefixes(user)),
+    )
 
 
 def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:
