@@ -25,7 +25,7 @@ class LocalDateTimeField(forms.DateTimeField):
         # Times near the years 1 and 9999 overflow in other time zones, and the tables reject them.
         if parsed and not 1970 <= parsed.year <= 9000:
             raise ValidationError(_("Enter a time between the years 1970 and 9000."), code="invalid")
-        return parsed and parsed.astimezone(UTC)
+        return parsed.astimezone(UTC) if parsed else None
 
 
 class ReasonField(forms.CharField):

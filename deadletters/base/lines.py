@@ -14,6 +14,7 @@ MAX_EXPANSION = 20
 _VALUE_COST = 16  # With the byte itself, less than MAX_EXPANSION, so that an uncompressed file is always in proportion.
 _MAX_BLANK_LINES = 10_000
 _CHUNK_BYTES = 1024 * 1024
+_GZIP_MAGIC = b"\x1f\x8b"
 
 
 class UnreadableFile(Exception):
@@ -35,11 +36,13 @@ def read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
     file.seek(0, os.SEEK_END)
     limit = get_cost_limit(file.tell())
     file.seek(0)
-    is_compressed = file.read(2) == b"\x1f\x8b"
+    is_compressed = file.read(2) == _GZIP_MAGIC
     file.seek(0)
     stream = gzip.GzipFile(fileobj=file, mode="rb") if is_compressed else file
     chunks: list[bytes] = []
-    number, cost, previous_number = 1, 0, 0
+    number = 1
+    cost = 0
+    last_yielded_number = 0
     while True:
         try:
             chunk = stream.readline(_CHUNK_BYTES)
@@ -52,15 +55,17 @@ def read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
         if chunk and not chunk.endswith(b"\n"):
             continue  # The line goes on in the next chunk.
 
-        line, chunks = b"".join(chunks), []
+        line = b"".join(chunks)
+        chunks = []
         if line and not line.isspace():
-            previous_number = number
+            last_yielded_number = number
             yield number, line
-        elif number - previous_number > _MAX_BLANK_LINES:
+        elif number - last_yielded_number > _MAX_BLANK_LINES:
             raise UnreadableFile(f"Line {number:,} follows {_MAX_BLANK_LINES:,} blank lines.")
         if not chunk:
             return
-        number, cost = number + 1, 0
+        number += 1
+        cost = 0
 
 
 def _describe_large_line(number: int, cost: int) -> str:

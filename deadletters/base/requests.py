@@ -24,7 +24,7 @@ WAS_REFUSED = "deadletters.was_refused"
 SENDER = "deadletters.sender"
 """A key in `request.META` for the stand-alone web server: "user ID", "source NAME", "metrics", or "" for nobody."""
 
-_ADDRESS_WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
+_ADDRESS_WITH_PORT = re.compile(r"\[(?P<ipv6>.+)\](?::[0-9]+)?|(?P<ipv4>[0-9.]+):[0-9]+")
 
 
 def get_client_address(request: HttpRequest) -> str | None:
@@ -47,7 +47,7 @@ def read_client_address(environ: Mapping[str, Any]) -> str | None:
 def _parse_address(text: str) -> str | None:
     text = text.strip()
     if match := _ADDRESS_WITH_PORT.fullmatch(text):
-        text = match[1] or match[2]
+        text = match["ipv6"] or match["ipv4"]
     try:
         address = ip_address(text.partition("%")[0])  # An IPv6 zone can be any text, and PostgreSQL rejects it.
     except ValueError:
@@ -70,7 +70,7 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
     try:
         length = int(request.META.get("CONTENT_LENGTH") or 0)
         body = _read_body(request, length, max_bytes)
-        is_dropped = not body and _has_unread_body(request)
+        was_ignored_by_django = not body and _has_unread_body(request)
     except RawPostDataException as error:
         if request.content_type != MULTIPART:
             raise _malformed_body() from error
@@ -80,7 +80,7 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
         raise _malformed_body() from error
 
     # Even under ASGI, Django parses a multipart form only if it has a length.
-    if is_dropped or (body and not length and request.content_type == MULTIPART):
+    if was_ignored_by_django or (body and not length and request.content_type == MULTIPART):
         message = _("Send the body with a Content-Length header, and not in chunks.")
         raise UnreadableBody(HTTPStatus.LENGTH_REQUIRED, "length_required", message)
     if not 0 <= length <= len(body):
@@ -136,5 +136,5 @@ def _has_unread_body(request: HttpRequest) -> bool:
     if "Transfer-Encoding" in request.headers:
         return True
     # HTTP/2 announces a body with neither header. In HTTP/1, reading could wait for the client's next request.
-    is_framed = not request.META.get("SERVER_PROTOCOL", "HTTP/1").startswith("HTTP/1")
-    return bool((is_framed or request.META.get("wsgi.input_terminated")) and stream.read(1))
+    is_http2_or_later = not request.META.get("SERVER_PROTOCOL", "HTTP/1").startswith("HTTP/1")
+    return bool((is_http2_or_later or request.META.get("wsgi.input_terminated")) and stream.read(1))

@@ -64,11 +64,13 @@ def get_allowed_sources(user: Any, *permissions: str) -> AllowedSources:
     """
     if not user.is_authenticated or not all(map(user.has_perm, permissions)):
         return AllowedSources(frozenset())
-    limits = [
-        names
-        for permission in permissions
-        if permission not in (VIEW, *VIEW_QUEUES) and (names := _get_limits(user).get(permission)) is not None
-    ]
+    limits: list[frozenset[str]] = []
+    for permission in permissions:
+        if permission in (VIEW, *VIEW_QUEUES):  # Viewing is never limited.
+            continue
+        names = _get_limits(user).get(permission)
+        if names is not None:
+            limits.append(names)
     return AllowedSources(frozenset.intersection(*limits) if limits else None)
 
 
@@ -82,15 +84,16 @@ def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -
     allowed = get_allowed_sources(user, permission)
     if allowed.names is None or not user.has_perm(permission):
         return ""
+    refused: set[str] = set()
     if sources is None:
         message = _("This affects every source, and your “%(permission)s” permission is limited to: %(allowed)s.")
-    elif sources := set(sources) - allowed.names:
+    elif refused := set(sources) - allowed.names:
         message = _("Your “%(permission)s” permission does not cover %(refused)s. It is limited to: %(allowed)s.")
     else:
         return ""
     return message % {
         "permission": permission.partition(".")[2],
-        "refused": describe_sources(sources or ()),
+        "refused": describe_sources(refused),
         "allowed": describe_sources(allowed.names),
     }
 
@@ -108,7 +111,9 @@ def describe_sources(sources: Iterable[str]) -> str:
     """Return a short list of sources for display, such as "billing, inbox"."""
     names = sorted({SHORT_NAMES.get(INBOX if source == BROKER else source, source) for source in sources})
     listed = [mask_and_truncate(name, 100) for name in names[:MAX_LISTED_SOURCES]]
-    return ", ".join(listed + (["…"] if len(names) > len(listed) else [])) or _("no sources")
+    if len(names) > len(listed):
+        listed.append("…")
+    return ", ".join(listed) or _("no sources")
 
 
 def _get_limits(user: Any) -> Mapping[str, frozenset[str]]:

@@ -195,11 +195,12 @@ def _get_series_label(name: str) -> str:
 
 
 def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], scale: _Scale) -> Bar:
-    at, total = scale.axis.at(step_index), counts.total()
+    at = scale.axis.at(step_index)
+    total = counts.total()
     left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
     gap = (right - left) / 6
     visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
-    subtotals = accumulate((number for *_, number in visible), initial=0)
+    subtotals = accumulate((number for _index, _name, number in visible), initial=0)
     heights = [subtotal / (total or 1) * scale.bar_height(total) for subtotal in subtotals]
     segments = [
         Segment(
@@ -211,8 +212,10 @@ def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], sca
         )
         for (index, name, number), (below, above) in zip(visible, pairwise(heights), strict=True)
     ]
-    breakdown = ", ".join(f"{name} {number:,}" for _, name, number in visible)
-    label = f"{_format_time(at, scale.axis)}: {total:,}" + (f" ({breakdown})" if len(visible) > 1 else "")
+    breakdown = ", ".join(f"{name} {number:,}" for _index, name, number in visible)
+    label = f"{_format_time(at, scale.axis)}: {total:,}"
+    if len(visible) > 1:
+        label += f" ({breakdown})"
     return Bar(
         at=at,
         x=_format_number(left),
@@ -239,8 +242,8 @@ def _get_y_values(peak: int) -> Sequence[int]:
     """Return tick values from 0 to at least `peak`, spaced by 1, 2 or 5 times a power of ten."""
     candidates = (factor * 10**power for power in count() for factor in (1, 2, 5))
     step = next(size for size in candidates if size * _MAX_Y_TICKS >= peak)
-    last = max(-(-peak // step), 1)
-    return [step * number for number in range(last + 1)]
+    steps_to_peak = (peak + step - 1) // step  # Rounded up.
+    return [step * number for number in range(max(steps_to_peak, 1) + 1)]
 
 
 def _build_x_ticks(scale: _Scale) -> Sequence[Tick]:
@@ -250,15 +253,16 @@ def _build_x_ticks(scale: _Scale) -> Sequence[Tick]:
     date_format = "%m-%d" if interval >= DAY else "%H:%M"
     epoch = datetime(1970, 1, 1, tzinfo=axis.start.tzinfo)
     starts = [axis.at(step_index) for step_index in range(axis.steps)]
+    steps_per_tick = interval // axis.step
     return [
         Tick(position=_format_number(scale.x(at)), label=at.strftime(date_format))
         for at in starts
-        if (at - epoch) // axis.step % (interval // axis.step) == 0
+        if ((at - epoch) // axis.step) % steps_per_tick == 0  # Counting from the epoch gives round times.
     ]
 
 
 def _get_tick_interval(axis: Axis) -> timedelta:
-    minimum = max(axis.step, DAY if axis.span > 2 * DAY else axis.step)
+    minimum = max(axis.step, DAY) if axis.span > 2 * DAY else axis.step
     candidates = (
         interval for interval in _TICK_INTERVALS if interval >= minimum and interval * _MAX_X_TICKS >= axis.span
     )
@@ -287,7 +291,8 @@ def _format_span(span: timedelta) -> str:
 def _format_time(at: datetime, axis: Axis) -> str:
     if axis.step >= DAY:
         return f"{at:%Y-%m-%d}"
-    return dates.format_with_utc(at, axis.start.tzinfo, "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M")
+    time_format = "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M"
+    return dates.format_with_utc(at, axis.start.tzinfo, time_format)
 
 
 def _format_number(value: float) -> str:

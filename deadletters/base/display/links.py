@@ -37,7 +37,7 @@ _LOG_VALUE = re.compile(r"[\w .:/=;,@+|-]{1,500}")
 """A log viewer decodes a value into JSON and then into a query, where a quote or a backslash would change the query."""
 _ORIGIN = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:]+\])(?::\d{1,5})?(?=[/?#]|\Z)", re.IGNORECASE)
 _UNESCAPED = re.compile(r"[{}\\\s\x00-\x1f]|%(?![\da-fA-F]{2})")
-_REPLACED_TEXT = (MASK, ERASED, "… (truncated, ", "… (cut, ")
+_REDACTION_MARKERS = (MASK, ERASED, "… (truncated, ", "… (cut, ")
 
 
 def find_problems() -> Iterator[str]:
@@ -86,7 +86,7 @@ def _check_template(template: object, kind: str) -> str:
         return f"contains {match[0]!r}, which must be written as {quote(match[0])}"
     if kind == "issue" and "{" in template.partition("?")[0]:
         return "must have its placeholders in the query string"
-    limit = MAX_URL_LENGTH // (2 if kind in LOG_KINDS else 4)
+    limit = MAX_URL_LENGTH // 2 if kind in LOG_KINDS else MAX_URL_LENGTH // 4
     if len(template) > limit:
         return f"must have at most {limit:,} characters"
     return ""
@@ -115,9 +115,11 @@ def get_code_url(templates: Mapping[str, str], build: str, file: str, line: str)
     """Return the URL of a line in the repository, given a file's path in a masked traceback."""
     if "code" not in templates:
         return ""
-    root, segments = re.split(r"[/\\]", templates["root"].rstrip("/\\")), re.split(r"[/\\]", file)
-    path = segments[len(root) :]
-    if not (all(map(fnmatchcase, segments, root)) and all(path)):
+    root_patterns = re.split(r"[/\\]", templates["root"].rstrip("/\\"))
+    segments = re.split(r"[/\\]", file)
+    path = segments[len(root_patterns) :]
+    is_below_root = all(map(fnmatchcase, segments, root_patterns))
+    if not is_below_root or "" in path:
         return ""
     return _fill(templates["code"], build=_clean_build(build), path="/".join(path), line=line)
 
@@ -156,8 +158,13 @@ def _fill(template: str, **values: str) -> str:
     """Replace the placeholders with percent-encoded values. Only `path` keeps its slashes."""
     for name in set(_PLACEHOLDER.findall(template)) - {"title", "body"}:
         value = values[name]
+        if not value:
+            return ""
         # Encoding does not help against "..": browsers resolve %2E%2E, and some servers decode %2F first.
-        if not value or {".", ".."} & set(re.split(r"[/\\]", value)) or any(text in value for text in _REPLACED_TEXT):
+        segments = re.split(r"[/\\]", value)
+        if "." in segments or ".." in segments:
+            return ""
+        if any(marker in value for marker in _REDACTION_MARKERS):
             return ""
     url = _PLACEHOLDER.sub(lambda match: quote(values[match[1]], safe="/" if match[1] == "path" else ""), template)
     return url if len(url) <= MAX_URL_LENGTH else ""

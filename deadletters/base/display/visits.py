@@ -24,7 +24,8 @@ PRECISION = timedelta(minutes=1)
 
 def record_visit(session: SessionBase) -> None:
     """Record a page view. Do not call this for polling requests, or an unattended page would never end its visit."""
-    now, seen_at = timezone.now(), _get_time(session, SEEN_AT)
+    now = timezone.now()
+    seen_at = _get_time(session, SEEN_AT)
     if seen_at and now - seen_at < PRECISION:
         return
     was_modified = session.modified

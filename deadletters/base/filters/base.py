@@ -57,7 +57,8 @@ class FilterForm(forms.Form):
         self.filter_class = filter_class
         self.params: MultiValueDict[str, str] = MultiValueDict()
         for name in params:
-            for value in params.getlist(name) if isinstance(params, MultiValueDict) else [params[name]]:
+            values = params.getlist(name) if isinstance(params, MultiValueDict) else [params[name]]
+            for value in values:
                 self.params.appendlist(filter_class.aliases.get(name, name), value)
         super().__init__(self.params, label_suffix="")
         self.fields.update(deepcopy(filter_class.get_form_fields()))
@@ -189,7 +190,8 @@ class ListFilter:
         value can equal only a stored value that pages show in full.
         """
         values = [getattr(self, name, "") for name in EXACT_TERMS]
-        if not parse_uuid(stream := getattr(self, "stream", "")):  # Pages never mask a stream's ID.
+        stream = getattr(self, "stream", "")
+        if not parse_uuid(stream):  # Pages never mask a stream's ID.
             values.append(stream)
         return any(mask_text(value) != value for value in values if value)
 

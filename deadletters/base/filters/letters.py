@@ -124,7 +124,9 @@ class SingleSourceField(SourceField):
 
 def get_source_table(source: str) -> str | None:
     """Return the stored value of a `source` parameter, or None unless it selects exactly one source."""
-    return None if source == OTHER_SOURCES else SOURCES.get(source, source) or None
+    if not source or source == OTHER_SOURCES:
+        return None
+    return SOURCES.get(source, source)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -189,8 +191,13 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def names_secret(self) -> bool:
+        if super().names_secret:
+            return True
         subject = self.subject_pair
-        return super().names_secret or (subject is not None and mask_subject(*subject) != subject[1])
+        if subject is None:
+            return False
+        subject_type, subject_id = subject
+        return mask_subject(subject_type, subject_id) != subject_id
 
     @property
     def reason_number(self) -> int | None:
