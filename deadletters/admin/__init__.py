@@ -1,4 +1,12 @@
-"""The Django admin, which edits policies, rules and triage fields, and audits each change. Start with `base`."""
+"""The Django admin pages for letters, groups, recovery policies, pauses, legal holds, rules and source limits.
+
+Every change is written to the audit log. Start with `base`, which has the base classes of all these pages.
+
+Terms:
+
+- *Triage fields* are the fields of a letter or group that operators edit, such as its owner.
+- A *source limit* (`SourceLimit`) restricts the permissions of an auth group to some sources.
+"""
 
 from typing import Any
 
@@ -16,12 +24,12 @@ def register_models(site: admin.AdminSite, *, base: "type[admin.ModelAdmin[Any]]
 
     Args:
         site: A project's own site, or the default site.
-        base: The `ModelAdmin` class of a theme, from which each page then inherits too. These pages replace any that
-            the site already has for our models. Without `base`, the site's existing pages are kept.
+        base: The `ModelAdmin` class of an admin theme, to add as a base class of each page. With `base`, any pages that
+            the site already has for these models are replaced. Without `base`, they are kept.
     """
     models = [*apps.get_app_config("deadletters").get_models(), *apps.get_app_config("queues").get_models()]
     for model in models:
-        if not admin.site.is_registered(model):
+        if not admin.site.is_registered(model):  # The admin classes are taken from the default site.
             continue
         model_admin = type(admin.site.get_model_admin(model))
         if base and not issubclass(model_admin, base):

@@ -1,4 +1,8 @@
-"""The admin for alert rules."""
+"""The admin for alert rules.
+
+A rule has a condition (its `kind`), such as a spike in failures, and a channel that is notified when the condition is
+met. One form serves every condition, so the condition determines which fields are required.
+"""
 
 from typing import Any
 
@@ -25,13 +29,13 @@ from deadletters.triage.letters.queries.sources import get_source_choices
 TEST_BUTTON = "_test"
 """Name of the "Save and send a test" submit button."""
 KINDS_BY_FIELD = {
-    "scope": (),  # No condition needs these three, because they have defaults.
+    "scope": (),  # This field and the next two have defaults, so they are never required.
     "emergency_threshold": (),
     "outage_minutes": (),
     "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
     "threshold": (AlertKind.SPIKE,),
 }
-"""The conditions that need a value in each field."""
+"""Maps each field that only some conditions use to the conditions for which the field is required."""
 
 
 class AlertRuleForm(OptimisticLockForm):
@@ -50,6 +54,10 @@ class AlertRuleForm(OptimisticLockForm):
             field.choices = get_source_choices(self.instance.source)
 
     def clean(self) -> None:
+        """Require the fields that the chosen condition needs.
+
+        Any other empty field of `KINDS_BY_FIELD` keeps its stored value or, in a new rule, its default.
+        """
         super().clean()
         kind = self.cleaned_data.get("kind")
         if kind == AlertKind.CONNECTOR_SILENT and is_queue(self.cleaned_data.get("source", "")):
@@ -84,7 +92,7 @@ class AlertRuleAdmin(AuditedAdmin):
         return [obj.source] if obj.source else None
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
-        """Fill in the form from a group, which the `group` and `source` parameters select."""
+        """Prefill a new rule from a letter of a failure group, if the URL has a `group` parameter."""
         if "group" not in request.GET:
             return dict(super().get_changeform_initial_data(request))
         letter = find_example(request.GET, get_allowed_sources(request.user, *self.get_permissions("add")))
@@ -102,7 +110,7 @@ class AlertRuleAdmin(AuditedAdmin):
     def save_model(self, request: HttpRequest, obj: AlertRule, form: Any, change: bool) -> None:
         super().save_model(request, obj, form, change)
         if change and "channel" in form.changed_data and obj.kind == AlertKind.INCIDENT:
-            forget_notifications(obj)
+            forget_notifications(obj)  # Unfinished incidents are then announced again, on the new channel.
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST_BUTTON in request.POST:
@@ -115,6 +123,7 @@ class AlertRuleAdmin(AuditedAdmin):
         return super().response_change(request, obj)
 
     def _send_test(self, request: HttpRequest, rule: AlertRule) -> HttpResponse:
+        """Send a test notification for a rule that has just been saved, and show the result on the rule's page."""
         actor = log.authorize(request.user, permissions.VIEW)
         log.record(actor=actor, action="alert_test", after={"name": rule.name, "channel": rule.channel})
         try:

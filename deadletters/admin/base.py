@@ -1,4 +1,12 @@
-"""Base model admins: read-only, editable through the triage services, and editable with auditing."""
+"""The base classes of the model admins, which apply the dashboard's permissions and audit every change.
+
+- `ReadOnlyAdmin` shows rows, and has the permission checks that the other two classes use.
+- `TriageAdmin` edits letters and groups. It saves through the dashboard's services, which write the audit entries.
+- `AuditedAdmin` edits configuration, such as alert rules. It saves the row and writes the audit entry itself.
+
+A user's permissions can be limited to some sources (see `deadletters.base.source_permissions`). Such a user can change
+only the rows that affect no other source.
+"""
 
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -31,10 +39,12 @@ from queues.admin import base as queues_admin
 
 
 def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
-    """Refuse unreadable bodies, and audit denials.
+    """Wrap an admin view so that it rejects unreadable POST bodies, and audits denied requests.
 
-    ATOMIC_REQUESTS would roll the audit entry back, so the transaction starts here. So does the CSRF check, because
-    CsrfViewMiddleware would parse a multipart body before it could be checked.
+    The wrapper takes over two jobs from Django:
+
+    - It starts the transaction of a POST, because ATOMIC_REQUESTS would also roll back the audit entry of a denial.
+    - It checks the CSRF token, because CsrfViewMiddleware would consume a multipart body before `check_body()` ran.
     """
     protected_view = csrf_protect(view)
 
@@ -58,10 +68,11 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
-    """Visible to users with the dashboard's view permission, regardless of per-model permissions.
+    """A read-only admin for all users with the dashboard's view permission, regardless of per-model permissions.
 
     Attributes:
-        has_sources: Rows can belong to sources; see `get_sources()`. Otherwise a change needs unlimited permissions.
+        has_sources: True if a row can belong to particular sources, which `get_sources()` returns. If False, users
+            whose permissions are limited to some sources cannot change any row.
     """
 
     labels: Mapping[str, Any] = {"message_type": "Task"}
@@ -75,7 +86,10 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return request.user.has_perm(permissions.VIEW)
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
-        """Also apply `labels` and `help_texts` to declared fields, which may come from a form of the dashboard."""
+        """Return the form class, with this admin's `labels` and `help_texts` applied to all its fields.
+
+        Django applies them only to the fields that it generates from the model, and not to those that a form declares.
+        """
         form_class = super().get_form(request, obj, change, **kwargs)
         form_class.base_fields = deepcopy(form_class.base_fields)  # Declared fields are shared between requests.
         for name, field in form_class.base_fields.items():
@@ -92,9 +106,10 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return ()
 
     def is_allowed(self, request: HttpRequest, needed: Sequence[str], obj: Any) -> bool:
-        """Return True if the user has the permissions for a row's sources or, without a row, for any source.
+        """Return True if the user has the `needed` permissions for every source that the row `obj` affects.
 
-        Every change also needs the view permission, because its form shows the data.
+        If `obj` is None, having the permissions for at least one source is enough. The view permission is always
+        required too, because a change form shows the row's data.
         """
         allowed = get_allowed_sources(request.user, permissions.VIEW, *needed)
         if allowed.is_all:
@@ -104,7 +119,7 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return obj is None or allowed.covers(self.get_sources(obj))
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
-        """Explain why a row is read-only, if that is because the user's permissions are limited to other sources."""
+        """Render a row's page, with a warning if it is read-only because the user is limited to other sources."""
         obj = kwargs.get("obj")
         if obj and not self.has_change_permission(request, obj):
             granted = [name for name in self.get_permissions("change") if request.user.has_perm(name)]
@@ -124,7 +139,10 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return [self._log_history(request, obj, DELETION, []) for obj in queryset]
 
     def _log_history(self, request: HttpRequest, obj: Model, flag: int, message: Any) -> LogEntry:
-        """Name the row by its key. Django would copy its name, which can mention a subject."""
+        """Add an entry to the admin's own history (`LogEntry`), identifying the row by its primary key.
+
+        Django would store `str(obj)`, which can contain personal data such as a customer's ID.
+        """
         return LogEntry.objects.create(
             user_id=str(request.user.pk),
             content_type=ContentType.objects.get_for_model(obj, for_concrete_model=False),
@@ -135,7 +153,10 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         )
 
     def get_view_on_site_url(self, obj: Any = None) -> str | None:
-        """Link straight to the dashboard. Django's default redirect would load the whole row, payload included."""
+        """Return the URL of the row's page on the dashboard, or None if there is no such page.
+
+        Django's default URL leads to a redirect view, which would load the whole row, including its payload.
+        """
         try:
             return obj.get_absolute_url() if hasattr(obj, "get_absolute_url") else None
         except NoReverseMatch:  # The host project does not include the dashboard's URLs.
@@ -143,7 +164,9 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
 
 
 class TriageAdmin(ReadOnlyAdmin):
-    """Edits triage fields through the same service as the dashboard, which validates and audits the change.
+    """An admin that edits the triage fields of a letter or group, such as its owner.
+
+    It saves through the same service as the dashboard. That service validates and audits the change.
 
     Attributes:
         triage_fields: The editable columns. Each must be declared on `form`, a subclass of `TriageAdminForm`.
@@ -181,11 +204,11 @@ class TriageAdmin(ReadOnlyAdmin):
         return [field for fields in self.readonly_fieldsets.values() for field in fields]
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
-        # Leaving the triage fields out of Meta.fields keeps them on the form but skips model validation, which would
-        # pre-empt the service's clearer errors.
+        # The triage fields are left out of Meta.fields to skip model validation, whose errors are less clear than the
+        # service's. They stay on the form, because the form class declares them.
         kwargs["fields"] = ["row_version"]
         form_class: Any = super().get_form(request, obj, change, **kwargs)  # A new class on every call.
-        form_class.service_error = getattr(request, "triage_error", None)
+        form_class.service_error = getattr(request, "triage_error", None)  # Set by `changeform_view()`.
         return form_class
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
@@ -196,10 +219,10 @@ class TriageAdmin(ReadOnlyAdmin):
             reason=form.cleaned_data["reason"],
             row_version=form.cleaned_data["row_version"],
         )
-        if cancellation := changes.cancellation:
+        if cancellation := changes.cancellation:  # The change cancelled recoveries in progress, or tried to.
             level = messages.WARNING if cancellation.too_late else messages.INFO
             self.message_user(request, cancellation.describe(), level)
-        if changes.released:
+        if changes.released:  # Queued messages that the letter was blocking will now run.
             self.message_user(request, changes.released.describe(), messages.WARNING)
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
@@ -217,7 +240,7 @@ class TriageAdmin(ReadOnlyAdmin):
 
 
 class AuditedAdmin(ReadOnlyAdmin):
-    """Editable with the usual model permissions. Each change is audited in the same transaction.
+    """An admin that requires the usual model permissions, and audits each change in the same transaction.
 
     Attributes:
         audit_name: Prefix of the audit action, such as "policy" in "policy_changed".
@@ -237,9 +260,10 @@ class AuditedAdmin(ReadOnlyAdmin):
         return {}
 
     def apply_side_effects(self, before: Any, after: Any) -> Mapping[str, Any]:
-        """React to a change within its transaction, and return extra values for the audit entry.
+        """Do any extra work that a change needs, and return extra values for its audit entry.
 
-        `before` is None for a new row, and `after` is None for a deleted one.
+        Subclasses override this hook, which runs in the transaction of the change. `before` and `after` are the row
+        before and after the change. `before` is None for a new row, and `after` is None for a deleted row.
         """
         return {}
 
@@ -247,6 +271,7 @@ class AuditedAdmin(ReadOnlyAdmin):
         fields = [field.name for field in self.opts.concrete_fields if field.editable and not field.primary_key]
         if obj is None:
             return [name for name in fields if name not in self.automatic_fields]
+        # `row_digest` is the hidden field with which `OptimisticLockForm` detects a concurrent change.
         return [*fields, "row_digest"] if self.has_change_permission(request, obj) else fields
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
@@ -265,7 +290,10 @@ class AuditedAdmin(ReadOnlyAdmin):
         return self.is_allowed(request, self.get_permissions("delete"), obj)
 
     def save_form(self, request: HttpRequest, form: Any, change: bool) -> Any:
-        """Check the sources of the new values. Django has checked only the row as it was."""
+        """Return the unsaved row, after checking that the user has permission for the sources that it now affects.
+
+        Django's own permission check saw only the old values, and the form may have moved the row to another source.
+        """
         obj = super().save_form(request, form, change)
         for permission in self.get_permissions("change" if change else "add"):
             log.authorize(request.user, permission, sources=self.get_sources(obj))

@@ -31,6 +31,7 @@ def admin_link(model_name: str, pk: UUID | int | None) -> str:
 
 @admin.display(description="reason")
 def reason_label(obj: Any) -> str:
+    """Return the label of a letter's failure reason, preferring the more specific reason that its source reported."""
     if obj.source_reason:
         return get_reason_title(obj.source_reason)
     return get_label(reason_name(obj.failure_reason))
@@ -38,6 +39,7 @@ def reason_label(obj: Any) -> str:
 
 @admin.display(description="comment")
 def comment(obj: Any) -> str:
+    """Return the user's comment, which is stored in the `reason` column, with secrets masked."""
     return mask_text(obj.reason)
 
 

@@ -27,7 +27,13 @@ def serialize_row(obj: Model) -> dict[str, Any]:
 
 
 class TriageAdminForm(_ModelForm):
-    """The base of the forms for letters and groups. A service validates and saves the values; see `TriageAdmin`."""
+    """The base of the forms for letters and groups. A service validates and saves the values; see `TriageAdmin`.
+
+    Attributes:
+        reason: The user's comment for the audit log.
+        row_version: The version of the row when the form was rendered. The service refuses a stale version.
+        service_error: The error with which the service rejected this submission. The form shows it as its own.
+    """
 
     reason = ReasonField(widget=AdminTextInputWidget)
     row_version = forms.IntegerField(widget=forms.HiddenInput)
@@ -35,6 +41,7 @@ class TriageAdminForm(_ModelForm):
     service_error: ValidationError | None = None
 
     def get_initial_for_field(self, field: forms.Field, field_name: str) -> Any:
+        # The triage fields are not in Meta.fields, so ModelForm does not read their values from the instance.
         self.initial.setdefault(field_name, getattr(self.instance, field_name, None))
         return super().get_initial_for_field(field, field_name)
 
@@ -55,7 +62,10 @@ def build_triage_form(service_form: type[TriageForm]) -> Any:
 
 
 class OptimisticLockForm(_ModelForm):
-    """Rejects a submission if the row has changed since the form was rendered. For models without a row version."""
+    """A model form that rejects a submission if the row has changed since the form was rendered.
+
+    It is for models without a version column. The hidden field `row_digest` holds a hash of the row instead.
+    """
 
     row_digest = forms.CharField(required=False, widget=forms.HiddenInput)
 

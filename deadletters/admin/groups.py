@@ -1,4 +1,7 @@
-"""The admin for failure groups."""
+"""The admin for failure groups. A group consists of the letters that failed with the same error.
+
+Operators can edit a group's triage fields, such as its owner and state. Everything else is read-only.
+"""
 
 from collections.abc import Sequence
 from datetime import timedelta
@@ -33,6 +36,8 @@ TREND_WINDOW = timedelta(days=2)
 
 
 class GroupAdminForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
+    """The triage form of a group. It offers the group's current state and the states that a user may choose."""
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         states = dict.fromkeys([self.instance.state, *SETTABLE_STATES])
@@ -80,9 +85,10 @@ class FailureGroupAdmin(TriageAdmin):
 
     def prepare_rows(self, rows: Sequence[FailureGroup]) -> None:
         for group in rows:
-            described(group)
+            described(group)  # Refreshes the group's description of its error in memory, if that is stale.
 
     def get_search_filter(self, term: str) -> Q:
+        """Return a condition that matches a group by its ID or by one of its error fingerprints."""
         groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]
         return super().get_search_filter(term) | Q(pk__in=list(groups))
 

@@ -1,4 +1,7 @@
-"""The admin for dead letters."""
+"""The admin for dead letters.
+
+Operators can edit a letter's triage fields, and apply an action such as hold or give up. Everything else is read-only.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -41,13 +44,19 @@ LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_
 
 
 class StatusFilter(admin.ChoicesFieldListFilter):
+    """Django's filter for a field with choices, under the shorter title "status"."""
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.title = "status"
 
 
 class ReasonFilter(admin.SimpleListFilter):
-    """Filters by failure reason without querying the table for distinct values."""
+    """Filters by failure reason without querying the table for distinct values.
+
+    A choice is either the number of a general `FailureReason`, or the name of a more specific reason that a source
+    reports (a key of `SOURCE_REASONS`), such as "worker_lost".
+    """
 
     title = "reason"
     parameter_name = "failure_reason"
@@ -58,7 +67,8 @@ class ReasonFilter(admin.SimpleListFilter):
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         if reason := SOURCE_REASONS.get(self.value() or ""):
-            return queryset.filter(source_reason=reason, failure_reason=reason.failure_reason)  # For the index.
+            # The condition on `failure_reason` is redundant, but lets PostgreSQL use an index.
+            return queryset.filter(source_reason=reason, failure_reason=reason.failure_reason)
         allowed = {str(reason.value) for reason in FailureReason}
         return queryset.filter(failure_reason=self.value()) if self.value() in allowed else queryset
 
@@ -140,10 +150,11 @@ class DeadLetterAdmin(TriageAdmin):
     }
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[DeadLetter]:
+        # Every letter meets this condition. PostgreSQL needs it to use the partial index on `dead_lettered_at`.
         return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
 
     def get_search_filter(self, term: str) -> Q:
-        """Also match the letters of a subject, by its whole ID with or without its type."""
+        """Return a condition that matches letters by `search_fields` or by a subject, such as "order 1042"."""
         condition = super().get_search_filter(term)
         subject_keys = [subject.key for subject in find_exact(SubjectFilter(q=term))]
         if not subject_keys:
@@ -170,7 +181,9 @@ class DeadLetterAdmin(TriageAdmin):
         return fieldsets
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        """Return the form class, with a menu of the actions that the user may apply to this letter."""
         form_class = super().get_form(request, obj, change, **kwargs)
+        # `action.values` are the field values that an action always sets. Actions without any are not offered.
         choices = [
             (action.name, action.label)
             for action in TRIAGE_ACTIONS.values()
@@ -179,6 +192,7 @@ class DeadLetterAdmin(TriageAdmin):
         field = form_class.base_fields["action"]
         field.widget.choices = [("", "---------"), *choices]
         if "give_up" in dict(choices):
+            # A letter can block the later messages of its stream. Warn that giving up lets those messages run.
             released = find_released_messages(DeadLetter.objects.filter(pk=obj.pk))
             context = {"released": released, "condition": "If you give up:"}
             field.help_text += render_to_string("deadletters/components/released_messages.html", context)

@@ -1,4 +1,9 @@
-"""Admins for settings: recovery policies, pauses and legal holds."""
+"""The admins for three kinds of configuration.
+
+- A recovery policy decides which letters are recovered automatically.
+- A pause makes the messages of a built-in queue wait, either all of them or those of one type or destination.
+- A legal hold keeps letters from being deleted.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -33,13 +38,16 @@ from queues.models import Source, SourcePause
 
 @admin.register(RecoveryPolicy)
 class RecoveryPolicyAdmin(AuditedAdmin):
-    """Uses the form and the services of the Policies page. The services write their own audit entries."""
+    """The admin for recovery policies, which uses the same form and services as the dashboard's Policies page.
 
-    required_permissions = (permissions.RECOVER,)  # A change can make existing letters due.
+    The services write the audit entries, so this class replaces the save and delete methods of `AuditedAdmin`.
+    """
+
+    required_permissions = (permissions.RECOVER,)  # Changing a policy can start the recovery of existing letters.
     has_sources = True
     form = PolicyForm
     ordering = ("is_default", "position", "id")
-    sortable_by = ()  # The order is the rule.
+    sortable_by = ()  # The first matching policy applies, so the list must keep this order.
     list_display = (
         *("name", "source_name", "message_type", "error", "cause", "reason"),
         *("mode", "max_recoveries", "first_delay_seconds", "deploy_retry", "is_default"),
@@ -76,7 +84,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         return list(FIELDS)
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
-        return {}  # Django takes initial values from the URL, but a link must not choose the mode.
+        return {}  # Ignore initial values in the URL, so that a link cannot preselect automatic recovery.
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         try:
@@ -86,12 +94,16 @@ class RecoveryPolicyAdmin(AuditedAdmin):
             return HttpResponseRedirect(request.get_full_path())
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
-        """Refuse to preview what the user could not save."""
+        """Render the form with a preview of the policy's effect on existing letters.
+
+        Submitted values are previewed only if the user has permission to save them.
+        """
         form = context["adminform"].form
         if form.is_bound and not form.errors:
             before = RecoveryPolicy.objects.filter(pk=form.instance.pk).first()
             policies.authorize_save(request.user, before, form.instance)
-        context["preview"] = form.preview  # The form caches it, before its instance is replaced by a masked copy.
+        # Read the cached property now, because the superclass replaces `form.instance` with a masked copy.
+        context["preview"] = form.preview
         return super().render_change_form(request, context, *args, **kwargs)
 
     def delete_view(
@@ -110,18 +122,22 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         cancellation = Cancellation()
-        for policy in queryset:  # No row is locked, because the service's lock must come first.
+        # Do not lock the rows here. `delete_policy()` must take its lock on all policies before any row lock.
+        for policy in queryset:
             cancellation |= policies.delete_policy(policy.pk, user=request.user)
         self._report_cancellation(request, cancellation)
 
     def _report_cancellation(self, request: HttpRequest, cancellation: Cancellation) -> None:
+        """Tell the user about any recoveries in progress that the change cancelled, or came too late to cancel."""
         if cancellation:
             level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.INFO
             self.message_user(request, cancellation.describe(), level)
 
 
 class PauseForm(OptimisticLockForm):
-    username = ""  # The admin sets this for each request.
+    """Adds or changes the pause of a queue, with the same validation as the pause services."""
+
+    username = ""  # `SourcePauseAdmin.get_form()` sets this for each request.
     allow_unknown = forms.BooleanField(
         label="Pause even if unknown",
         help_text="For example, before the deploy that adds it.",
@@ -135,6 +151,7 @@ class PauseForm(OptimisticLockForm):
         super().clean()
         cleaned = self.cleaned_data
         target = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
+        # An existing pause is not rejected for an unchanged end time, or for a target that is unknown.
         until = cleaned.get("until") if "until" in self.changed_data else None
         allow_unknown = bool(self.instance.pk or cleaned.get("allow_unknown"))
         try:
@@ -149,7 +166,7 @@ class PauseForm(OptimisticLockForm):
 
 @admin.register(SourcePause)
 class SourcePauseAdmin(AuditedAdmin):
-    """Saves through the pause services, which write their own audit entries."""
+    """The admin for pauses of the built-in queues. It saves through the pause services, which audit each change."""
 
     required_permissions = (permissions.TRIAGE,)
     has_sources = True
@@ -168,7 +185,8 @@ class SourcePauseAdmin(AuditedAdmin):
     }
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[SourcePause]:
-        return super().get_queryset(request).filter(source__in=Source.values)  # Recovery is paused in the dashboard.
+        # The table also holds pauses of recovery, which are managed on the dashboard instead.
+        return super().get_queryset(request).filter(source__in=Source.values)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         fields = super().get_fields(request, obj)
@@ -209,7 +227,7 @@ class LegalHoldForm(OptimisticLockForm):
         cleaned = self.cleaned_data
         if "dead_letter_id" not in self.fields:  # The target of an existing hold is read-only.
             return
-        # The constraint requires NULL rather than an empty string.
+        # The table's check constraint requires NULL rather than an empty string.
         subject_type = cleaned["subject_type"] = cleaned.get("subject_type") or None
         subject_id = cleaned["subject_id"] = cleaned.get("subject_id") or None
         targets = [cleaned.get("dead_letter_id"), cleaned.get("group_id"), subject_type]
@@ -248,7 +266,10 @@ class LegalHoldAdmin(AuditedAdmin):
     }
 
     def get_sources(self, obj: LegalHold) -> list[str] | None:
-        """A hold on a group or subject also covers the letters that any source adds to it later."""
+        """Return the source of the letter that the legal hold is on, or None (every source) if there is no such letter.
+
+        A hold on a group or subject affects every source, because it also covers future letters from any source.
+        """
         letters = DeadLetter.objects.filter(pk__in=[obj.dead_letter_id])
         return list(letters.values_list("source_table", flat=True)) or None
 

@@ -1,4 +1,8 @@
-"""The admin for limiting the permissions of auth groups to sources."""
+"""The admin for source limits.
+
+A `SourceLimit` restricts the permissions of an auth group to some sources, so that a team can act only on the letters
+of its own services. `deadletters.base.source_permissions` applies the limits.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -18,7 +22,10 @@ from deadletters.models import SourceCount, SourceLimit
 from queues.core.sources import BROKER, SOURCES
 
 MAX_OTHER_SOURCES = 200
-"""Choices for sources that only have letters, such as imported files and removed connectors."""
+"""The maximum number of source names that the form reads from the letter counts.
+
+The counts add the sources that have letters but are not configured, such as imported files and removed connectors.
+"""
 
 
 class SourceLimitForm(OptimisticLockForm):
@@ -37,6 +44,7 @@ class SourceLimitForm(OptimisticLockForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         with_letters = SourceCount.objects.order_by("source_table").values_list("source_table", flat=True).distinct()
+        # `BROKER` is not a choice, because a limit that includes the inbox covers that source too.
         names = {*SOURCES, *load_all_connectors(), *with_letters[:MAX_OTHER_SOURCES], *self.instance.sources} - {BROKER}
         field: Any = self.fields.get("sources")  # A read-only page has no fields.
         if field:
@@ -45,20 +53,24 @@ class SourceLimitForm(OptimisticLockForm):
 
 @admin.register(SourceLimit)
 class SourceLimitAdmin(AuditedAdmin):
-    """A page of its own, because a host project may have replaced the admin for auth groups."""
+    """The admin for source limits.
+
+    It is not an inline of the admin for auth groups, because a host project may have replaced that admin.
+    """
 
     audit_name = "source_limit"
     form = SourceLimitForm
-    actions = None  # Deleting a limit grants permissions, which the page for a single limit explains.
+    # No bulk deletion: deleting a limit widens the group's permissions, and only a limit's own delete page says so.
+    actions = None
     ordering = ("id",)
     list_display = ("auth_group", "source_names")
     help_texts = {"auth_group": "The group of users whose permissions are limited."}
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        # Moving a limit to another group would lift it from the first.
         fields = super().get_fields(request, obj)
         if not obj:
             return fields
+        # Show the group's name, read-only. Moving a limit to another group would leave the first group unlimited.
         _auth_group_id, *other_fields = fields
         return ["auth_group", *other_fields]
 
@@ -66,7 +78,7 @@ class SourceLimitAdmin(AuditedAdmin):
         return ["auth_group", "auth_group_id"] if obj else []
 
     def history_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        """Who changed a limit belongs to the audit of accounts."""
+        """Show a limit's change history, but only to users who may see the audit entries about accounts."""
         if not request.user.has_perm(AUDIT_ACCOUNTS):
             raise PermissionDenied
         return super().history_view(request, *args, **kwargs)
@@ -75,6 +87,7 @@ class SourceLimitAdmin(AuditedAdmin):
         return ["auth.change_group"]
 
     def apply_side_effects(self, before: SourceLimit | None, after: SourceLimit | None) -> Mapping[str, Any]:
+        """Return the auth group's name, to add to the audit entry."""
         return {"name": str(after or before)}
 
     @admin.display(description="auth group")

@@ -1,4 +1,4 @@
-"""The admin for subject rules."""
+"""The admin for subject rules. A rule extracts a subject, such as an order or a customer, from each matching letter."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -17,7 +17,11 @@ PREVIEW_BUTTON = "_preview"
 
 
 class SubjectRuleForm(OptimisticLockForm):
-    """On "Preview", tries the rule on recent letters and reports itself invalid, so nothing is saved."""
+    """The form for a subject rule, which can also preview the rule on recent letters.
+
+    If the user pressed "Preview", `is_valid()` sets `preview` and returns False. The admin then shows the form again
+    instead of saving it.
+    """
 
     source = forms.ChoiceField(required=False, help_text="Only the letters of this source.")
 
