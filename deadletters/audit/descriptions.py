@@ -1,5 +1,9 @@
 """Human-readable text for audit entries.
 
+An entry (`OperatorAction`) stores an action code, such as "run_start", and the old and new values as the JSON objects
+`before` and `after`. `describe()` turns these into a one-line summary, starting from the text in `ACTIONS`.
+`get_changes()` lists the values field by field.
+
 Other programs can write to the audit table, so nothing here assumes a known action or a particular JSON shape.
 """
 
@@ -169,6 +173,7 @@ ACTIONS = {
 """`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
 _CANCELLATION_KEYS = ("withdrawn", "too_late", "has_more")
+"""The keys of `after` that report how many recoveries in progress an action cancelled, or was too late to cancel."""
 _ACTIONS_WITH_COUNTS = (
     "bulk_triage",
     "bulk_messages",
@@ -178,6 +183,7 @@ _ACTIONS_WITH_COUNTS = (
     "download_payload",
     "retire_subscription",
 )
+"""The actions whose summary ends with the recorded counts, such as "3 letters"."""
 _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("requested"),
     "fixed_in_generation": gettext_lazy("resolved in build"),
@@ -196,7 +202,7 @@ _FIELD_LABELS = {
     "below": gettext_lazy("below"),
     "suffix": gettext_lazy("end of the token"),
     "grace_hours": gettext_lazy("hours until older tokens expire"),
-    "muted_until_count": gettext_lazy("muted until letter count"),  # Only in entries, which never change.
+    "muted_until_count": gettext_lazy("muted until letter count"),  # Only in old entries.
 }
 _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,
@@ -207,7 +213,7 @@ _FIELD_CHOICES: dict[str, type[Choices]] = {
 
 
 class FieldChange(NamedTuple):
-    """The values of one field before and after a change. None means that the side is unknown."""
+    """The displayed values of one field before and after a change. None means that the value was not recorded."""
 
     label: str
     before: object
@@ -223,7 +229,7 @@ def get_action_label(code: str) -> str:
 
 
 def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[FieldChange]:
-    """Return the masked values that an entry recorded, field by field."""
+    """Return the old and new value of each field that an audit entry recorded, with secrets masked."""
     if action.action == "note":  # Notes are shown on their letter or group.
         return []
     before, after = _as_mapping(action.before), _as_mapping(action.after)
@@ -260,7 +266,7 @@ def describe(action: OperatorAction) -> str:
 
 
 def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
-    # A new status implies the request that led to it.
+    # `operator_disposition` is the operator's request, such as "hold". It is redundant next to the resulting status.
     hidden = (*_CANCELLATION_KEYS, "operator_disposition") if "recovery_status" in after else _CANCELLATION_KEYS
     changes = [f"{change.label}: {change.before or '–'} → {change.after}" for change in get_changes(action, hidden)]
     summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the request")
@@ -268,11 +274,13 @@ def _describe_triage(action: OperatorAction, after: Mapping[str, Any]) -> str:
 
 
 def _has_repeat_mode(policy: Mapping[str, Any]) -> bool:
-    # Entries never change, so older ones have the checkbox that the mode has replaced.
+    """Return True if the recorded policy also recovers tasks that may already have done their work."""
+    # Old entries have the flag `is_safe_to_repeat`, which `PolicyMode.REPEAT` has replaced.
     return policy.get("mode") == PolicyMode.REPEAT or bool(policy.get("is_safe_to_repeat"))
 
 
 def _describe_repeat_mode(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    """Extend the summary of a policy change to say that `PolicyMode.REPEAT` was turned on or off."""
     if _has_repeat_mode(after):
         policy = after
         text = _("%(summary)s, which recovers %(task)s of %(source)s even if it may have done its work")
@@ -283,7 +291,10 @@ def _describe_repeat_mode(summary: str, before: Mapping[str, Any], after: Mappin
 
 
 def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Return the summary from `ACTIONS`, or a more specific one if the recorded values call for it."""
+    """Return the format string for an entry's summary.
+
+    This is the text in `ACTIONS`, except for a few special cases, such as a recovery that was not sent.
+    """
     match code:
         case "recover" if after.get("outcome") != "sent":
             return _("Tried to recover: %(outcome)s")
@@ -315,6 +326,7 @@ def _get_summary_values(code: str, before: Mapping[str, Any], after: Mapping[str
         values[name] = get_label(values[name])
     if code == "bulk_messages":
         values["action"] = get_action_label(str(recorded.get("action")))
+    # A pause applies to a whole queue ("Inbox"), or to a part of it ("type shop.Pay (Inbox)").
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
     if values["sources"] == "*":
@@ -326,6 +338,7 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
     """Return a phrase such as "3 letters" for each non-zero count in an entry."""
     recorded = {**_as_mapping(after.get("plan")), **after}
     counts = defaultdict(int, {name: value for name, value in recorded.items() if isinstance(value, int)})
+    # Canaries are the letters that a run sends first, as a trial. Its plan can ask for more than the run will send.
     counts["canary"] = min(counts["canary"], counts["letters"] - counts["to_skip"])
     formats = {
         "letters": ngettext("%(count)s letter", "%(count)s letters", counts["letters"]),
@@ -341,6 +354,7 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
 
 
 def _format_value(name: str, value: Any) -> str:
+    """Return the recorded value of the field `name` as masked, truncated text for display."""
     value = MASK if is_secret(name) else mask(value)
     if value is None or value == "":
         return "–"

@@ -1,9 +1,10 @@
-"""Write audit entries. Nothing else does.
+"""Check permissions and write audit entries. No other module writes to the audit log.
 
 A service calls `authorize()`, makes its change, and calls `record()` in the same transaction.
 
-An entry can never be changed. Its comment and the text in its values can name a subject, so they are stored apart, as
-an `AuditText`, from which an erasure can remove the subject's ID.
+An entry (`OperatorAction`) can never be changed, but it may mention a subject, such as a customer, whose data must
+later be erased. Each entry is therefore stored in two parts. The *fixed* part, such as codes, times and numbers, is in
+the entry itself. The *erasable* part, which is the comment and any other text, is in an `AuditText` row.
 """
 
 import json
@@ -32,10 +33,10 @@ from queues.masking.text import mask_and_truncate, mask_text
 DENIED = "denied"
 DENIAL_WINDOW = timedelta(hours=1)
 MAX_DENIALS = 50
-"""Refusals of one kind that are recorded per user within `DENIAL_WINDOW`."""
+"""The maximum number of entries that `record_refusal()` writes per user and action within `DENIAL_WINDOW`."""
 
 ACCESS_ACTIONS = ("user_", "auth_group_", "social_account_", "authenticator_", "source_limit_", "token_")
-"""Prefixes of the actions that grant or withdraw access. Only their comments can be erased."""
+"""Prefixes of the actions that grant or withdraw access. Their `before` and `after` values are never erased."""
 
 ACCOUNT_ACTIONS = (*ACCESS_ACTIONS, "account_", "source_rotate", "source_revoke", DENIED)
 """Prefixes of the actions that only users with the `audit_accounts` permission see."""
@@ -76,14 +77,27 @@ def authorize(user: Any, permission: str, *, sources: Iterable[str] | None = Non
 
 
 def authorize_ignoring_limits(user: Any, permission: str) -> Actor:
-    """Like `authorize()`, for an action that affects no source, or whose sources are checked once they are known."""
+    """Check that a user has a permission, ignoring any limit to particular sources, and return the actor.
+
+    Use this instead of `authorize()` if the action affects no source, or if its sources are checked later.
+
+    Raises:
+        PermissionDenied: The user is anonymous or lacks the permission.
+    """
     if not user.is_authenticated or not user.has_perm(permission):
         raise PermissionDenied(permission)
     return Actor(name=user.get_username(), id=str(user.pk))
 
 
 def authorize_selection(user: Any, permission: str, *querysets: QuerySet[DeadLetter]) -> Actor:
-    """Like `authorize()`, but refuse only if the user may act on none of these letters. The caller skips the others."""
+    """Check that a user has a permission for at least one of the selected letters, and return the actor.
+
+    The caller must skip the letters of the sources that the permission does not cover. An empty selection is allowed.
+
+    Raises:
+        PermissionDenied: The user is anonymous or lacks the permission.
+        SourceDenied: The permission is limited to sources that none of the letters comes from.
+    """
     actor = authorize_ignoring_limits(user, permission)
     if refusal := explain_selection_refusal(user, permission, *querysets):
         raise SourceDenied(refusal)
@@ -91,13 +105,19 @@ def authorize_selection(user: Any, permission: str, *querysets: QuerySet[DeadLet
 
 
 def authorize_letter(user: Any, permission: str, dead_letter_id: UUID) -> Actor:
-    """Like `authorize()`, for the source of one letter. The caller reports a letter that does not exist."""
+    """Check that a user has a permission for the source of one letter, and return the actor.
+
+    The errors are those of `authorize()`. A letter that does not exist is not an error here, so the caller must check.
+    """
     return authorize_selection(user, permission, DeadLetter.objects.filter(pk=dead_letter_id))
 
 
 @contextmanager
 def attribute_to(request: HttpRequest) -> Iterator[None]:
-    """Add a request's address and API token to the entries that this thread or task writes within the block."""
+    """Add the request's IP address and API token to every audit entry that is written within the `with` block.
+
+    The request is kept in a context variable, so other threads and asyncio tasks are not affected.
+    """
     previous = _current_request.set(request)
     try:
         yield
@@ -117,11 +137,15 @@ def record(
     after: Mapping[str, Any] | None = None,
     reason: str = "",
 ) -> OperatorAction:
-    """Append an entry to the audit log.
+    """Append an entry to the audit log, and return it.
 
-    `action` is a code such as "recover", which `descriptions` turns into text. The IDs name the targets of the action.
-    `before` and `after` hold the changed values and must be JSON-serializable. Their keys cannot be erased, so they
-    must not come from a user or a message. `reason` is the user's comment.
+    Args:
+        actor: The user who acted, as returned by `authorize()`.
+        action: A code such as "recover", which `descriptions` turns into text.
+        dead_letter_id, group_id, run_id, message_id: The objects that the action affected.
+        before, after: The old and new values, which must be JSON-serializable. Keys cannot be erased later, so they
+            must not come from a user or a message.
+        reason: The user's comment. Secrets in it are masked.
     """
     targets = {"dead_letter_id": dead_letter_id, "group_id": group_id, "run_id": run_id, "message_id": message_id}
     return record_many([{**targets, "before": before, "after": after}], actor=actor, action=action, reason=reason)[0]
@@ -131,7 +155,11 @@ def record(
 def record_many(
     entries: Iterable[Mapping[str, Any]], *, actor: Actor, action: str, reason: str = ""
 ) -> list[OperatorAction]:
-    """Append several entries with a fixed number of queries. Each mapping holds the other arguments of `record()`."""
+    """Append several entries to the audit log with a fixed number of queries, and return them.
+
+    The entries share `actor`, `action` and `reason`. Each mapping in `entries` holds the remaining arguments of
+    `record()` for one entry, such as `dead_letter_id` and `after`.
+    """
     reason = mask_text(make_storable(reason))
     shared = {"actor": actor.name, "actor_id": actor.id, "action": action, **_describe_client()}
     entries = list(entries)
@@ -155,12 +183,12 @@ def record_many(
 
 
 def has_recorded(*actions: str) -> bool:
-    """Return True if the log has an entry of one of these actions. Entries are never deleted."""
+    """Return True if any of these actions has ever been recorded in the audit log."""
     return select_entries(*actions).exists()
 
 
 def select_entries(*actions: str) -> QuerySet[OperatorAction]:
-    """Return the entries of these actions."""
+    """Return the audit entries that have one of these action codes."""
     entries = OperatorAction.objects.alias(action_prefix=Left("action", NAME_PREFIX))  # The indexed expression.
     return entries.filter(action_prefix__in=actions)
 
@@ -184,10 +212,13 @@ def record_denied(request: HttpRequest) -> None:
 
 
 def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None = None) -> None:
-    """Audit an event that a client can repeat at will, without letting it fill the log.
+    """Audit a refused request, such as a failed sign-in, with a rate limit so that a client cannot fill the log.
 
-    Within `DENIAL_WINDOW`, an actor gets at most `MAX_DENIALS` entries of the action (plus one for each concurrent
-    request), and the last has `limit_reached` set. The same `after` from the same client is recorded once.
+    Within `DENIAL_WINDOW`:
+
+    - An actor gets at most `MAX_DENIALS` entries for `action`, although concurrent requests can exceed that limit. The
+      last entry has `limit_reached` in its `after`.
+    - A refusal is skipped if an entry already has the same non-empty `after`, IP address and API token.
     """
     client = _describe_client()
     recent = list(
@@ -205,6 +236,7 @@ def record_refusal(*, actor: Actor, action: str, after: Mapping[str, Any] | None
 
 
 def _describe_client() -> dict[str, Any]:
+    """Return the IP address and API token of the request given to `attribute_to()`, as columns of an entry."""
     request = _current_request.get()
     token_id = getattr(getattr(request, "auth", None), "token_key", "")  # REST framework sets `auth`.
     name = None
@@ -215,7 +247,11 @@ def _describe_client() -> dict[str, Any]:
 
 
 def _split_values(action: str, values: Mapping[str, Any] | None) -> tuple[Any, Any]:
-    """Return the fixed and the erasable part of `before` or `after`. The second is None if there is none."""
+    """Split an entry's `before` or `after` into `(fixed, erasable)`.
+
+    The fixed part can never be changed. The erasable part is the text that may mention a subject, or None if there is
+    no such text.
+    """
     if values is None or action.startswith(ACCESS_ACTIONS):
         return values, None
     fixed = {

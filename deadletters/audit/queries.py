@@ -1,7 +1,9 @@
 """Read the audit log, newest entry first.
 
-Every function takes the user who reads it. Without the `audit_accounts` permission, the entries about accounts are left
-out, and so are the addresses and tokens of other users.
+The results depend on the `user` who reads the log. Without the `audit_accounts` permission, the entries about accounts
+are left out, and so are the IP addresses and API tokens of other users.
+
+The *targets* of an entry are the letter, group, recovery run or queued message that its action affected.
 """
 
 import json
@@ -24,30 +26,33 @@ from queues.db import fetch_distinct
 from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000
+"""A page stops counting the matching entries at this number."""
 EXPORT_CHUNK_SIZE = 500
 MAX_SUGGESTIONS = 100
 
 SCAN_LIMIT = 50_000
-"""Number of recent entries examined for the filters that have no index: reason text and target type."""
+"""Number of recent entries examined for the filters that have no index: comment text and target type."""
 
 MAX_JSON_LENGTH = 4_000
 """Characters read from each of an entry's `before` and `after` columns."""
 
 _NEWEST_FIRST = ("-at", "-id")
 _TARGET_COLUMNS = {"letter": "dead_letter_id", "group": "group_id", "run": "run_id", "message": "message_id"}
+# The `fixed_` columns are left out. The model's manager includes them in `before`, `after` and `reason`.
 _LOADED_COLUMNS = [field.attname for field in OperatorAction._meta.fields if not field.name.startswith("fixed_")]
 _QUEUE_NAMES = {table: name for name, table in SOURCES.items() if name != "broker"}
 
 
 @dataclass(frozen=True, kw_only=True)
 class AuditEntry:
-    """An operator action, loaded for display or export.
+    """An entry of the audit log, loaded for display or export.
 
     Attributes:
-        action: The stored row. Its `before` and `after` are None if they are too long or too deeply nested. Its
-            address and token are empty if the user may not see them.
-        before, after: The same columns as unmasked JSON text, truncated to `MAX_JSON_LENGTH` + 1 characters.
-        letter, group, run: The targets that still exist, once `with_targets()` has loaded them.
+        action: The stored row. `action.before` and `action.after` are None if they are too long or too deeply nested.
+            The IP address and API token are empty if the user may not see them.
+        before, after: The old and new values as unmasked JSON text, truncated to `MAX_JSON_LENGTH` + 1 characters. The
+            extra character shows that the text is too long.
+        letter, group, run: The objects that the action affected, if they still exist. `with_targets()` sets them.
     """
 
     action: OperatorAction
@@ -63,18 +68,18 @@ class AuditEntry:
 
     @property
     def run_group(self) -> FailureGroup | None:
-        """The target group, if it is the group that the target run recovers."""
+        """The entry's group, if the entry also refers to a recovery run for that group. Otherwise None."""
         return self.group if self.run and self.run.group_id == self.action.group_id else None
 
     @property
     def queue(self) -> str:
-        """The queue of the target message as URLs name it, such as "inbox", or "" if there is none."""
+        """The queue of the message that the action affected, as named in URLs ("inbox"), or "" if there is none."""
         values = self.action.after or self.action.before
         return _QUEUE_NAMES.get(str(values.get("source")), "") if isinstance(values, dict) else ""
 
 
 def get_page(filters: AuditFilter, *, user: Any, now: datetime) -> CursorPage[AuditEntry]:
-    """Return one page of matching entries, without their targets."""
+    """Return one page of the entries that match `filters`. Use `with_targets()` to load the objects they refer to."""
     entries = _load_entries(_filter_actions(filters, user, now), user, filters.after, filters.size + 1)
     rows = entries[: filters.size]
     total = count_entries(filters, COUNT_CAP, user=user, now=now)
@@ -89,7 +94,10 @@ def get_page(filters: AuditFilter, *, user: Any, now: datetime) -> CursorPage[Au
 
 
 def get_actions_by_others(since: datetime, limit: int, *, user: Any) -> Sequence[AuditEntry]:
-    """Return other users' newest entries with their targets, except denials and sign-ins."""
+    """Return the newest audit entries of users other than `user`, leaving out denied requests and sign-ins.
+
+    The letters, groups and runs that the entries refer to are loaded too.
+    """
     actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
     actions = actions.exclude(action=DENIED).exclude(action__startswith="account_sign")
     return with_targets(_load_entries(_filter_visible(actions, user), user, None, limit))
@@ -115,7 +123,7 @@ def count_entries(filters: AuditFilter, cap: int, *, user: Any, now: datetime) -
 
 
 def is_truncated(filters: AuditFilter, *, user: Any, now: datetime) -> bool:
-    """Return True if `SCAN_LIMIT` prevents the filter from examining every candidate entry."""
+    """Return True if the results may be incomplete, because an unindexed filter examines only `SCAN_LIMIT` entries."""
     if not _get_unindexed_condition(filters):
         return False
     return _filter_by_indexes(filters, user, now).order_by(*_NEWEST_FIRST)[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
@@ -136,7 +144,7 @@ def get_distinct_values(column: Literal["actor", "action"], *, user: Any) -> lis
 
 
 def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:
-    """Return copies of the entries with their letters, groups and runs, using at most three queries."""
+    """Return copies of the entries with `letter`, `group` and `run` loaded, using at most three queries."""
     actions = [entry.action for entry in entries]
     letters = DeadLetter.objects.only("message_type").in_bulk({action.dead_letter_id for action in actions} - {None})
     groups = FailureGroup.objects.in_bulk({action.group_id for action in actions} - {None})
@@ -160,6 +168,7 @@ def _parse_values(text: str | None) -> Any:
 
 
 def _get_hidden_prefixes(user: Any) -> tuple[str, ...]:
+    """Return the prefixes of the action codes whose entries the user may not see."""
     return () if user.has_perm(AUDIT_ACCOUNTS) else ACCOUNT_ACTIONS
 
 
@@ -173,8 +182,8 @@ def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
         actions = OperatorAction.objects.filter(condition, id__in=recent_ids)
     if filters.q and not filters.exact_id:
-        # Entries cannot be rewritten when the masking rules change, so each reason is masked again. SQL must not
-        # compare the stored reasons first, because the time would show whether a newly masked value matches.
+        # Search the comments in Python, after masking them again. A stored comment can contain a secret that only
+        # newer masking rules hide. If SQL searched first, the response time would reveal whether a guess matched it.
         reasons = actions.values_list("reason", flat=True).distinct()
         actions = actions.filter(
             reason__in=[reason for reason in reasons if filters.q.casefold() in mask_text(reason).casefold()]
@@ -183,7 +192,9 @@ def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[
 
 
 def _filter_by_indexes(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[OperatorAction]:
-    if filters.action.startswith(_get_hidden_prefixes(user)):  # The time to skip the entries would reveal their number.
+    """Return the entries that the user may see, narrowed by those filters that an index supports."""
+    if filters.action.startswith(_get_hidden_prefixes(user)):
+        # Run no query, because its duration would reveal how many hidden entries it had skipped.
         return OperatorAction.objects.none()
     actions = _filter_visible(OperatorAction.objects.all(), user)
     since, until = filters.times(now)
@@ -207,19 +218,21 @@ def _filter_by_indexes(filters: AuditFilter, user: Any, now: datetime) -> QueryS
 
 
 def _get_unindexed_condition(filters: AuditFilter) -> Q:
+    """Return the condition for the filters that no index supports, or an empty `Q` if none of them is set."""
     condition = Q()
     if filters.target == "other":
         condition &= Q(dead_letter_id=None, group_id=None, run_id=None, message_id=None)
     elif filters.target:
         condition &= Q(**{f"{_TARGET_COLUMNS[filters.target]}__isnull": False})
     if filters.q and not filters.exact_id:
-        condition &= ~Q(reason="")
+        condition &= ~Q(reason="")  # `_filter_actions()` compares the text.
     return condition
 
 
 def _load_entries(
     actions: QuerySet[OperatorAction], user: Any, after: NumberedCursor | None, limit: int
 ) -> list[AuditEntry]:
+    """Load up to `limit` entries that follow the cursor `after`, reading only the start of large JSON values."""
     if after is not None:
         # The redundant `at__lte` gives PostgreSQL a bound for the index scan.
         actions = actions.filter(Q(at=after.at, id__lt=after.position) | Q(at__lt=after.at), at__lte=after.at)
