@@ -1,4 +1,6 @@
-"""What every feature uses: permissions, labels, exceptions and time limits, with `filters/` and `display/` for pages.
+"""Building blocks that every feature uses, such as permissions, labels, exceptions and query timeouts.
 
-Unlike `common`, it needs Django and is not a part of the client. Start with `permissions`.
+Start with `permissions`. `filters/` parses the filters of lists, and `display/` has helpers for pages.
+
+This package needs Django. `deadletters.common` does not, because it is also a part of the client that services install.
 """

@@ -1,4 +1,9 @@
-"""Hashes that pages show: to detect a stale form where a row version does not fit, and to break ties in lists."""
+"""Hashes that are sent to the browser, for two purposes.
+
+- `get_digest()` detects that a form is stale, for data that has no version column.
+- `get_sort_key()` breaks ties in a paginated list. The cursor in the URL then holds a hash, instead of a value that may
+  have to be masked.
+"""
 
 import json
 from hashlib import md5, sha256
@@ -8,18 +13,24 @@ from django.utils.crypto import salted_hmac
 
 
 def get_digest(*values: object) -> str:
-    """Hash the values that a page shows. A form submits the result, and is stale if it no longer matches."""
+    """Return a hash of the values, for detecting a stale form.
+
+    A form carries the hash of the data that it displayed. If the data has another hash on submission, it has changed.
+    """
     return sha256(json.dumps(values, sort_keys=True, default=str).encode()).hexdigest()[:32]
 
 
 def get_sort_salt() -> str:
-    """Return the secret prefix for the hashes that break ties in a list of values that may be masked.
+    """Return the secret salt for the hashes of `get_sort_key()`, derived from SECRET_KEY.
 
-    A cursor shows such a hash. Without the prefix, it would let a user test guesses at the value.
+    These hashes appear in pagination URLs. Without a salt, a user could check a guess at a masked value by hashing it.
     """
     return salted_hmac("deadletters.sort", "", algorithm="sha256").hexdigest()[:16]
 
 
 def get_sort_key(value: str) -> UUID:
-    """Return the tie-breaker of a value. In SQL, it is `md5(salt || value)::uuid`."""
+    """Return a salted hash of `value`, for ordering rows that would otherwise tie in a paginated list.
+
+    The SQL equivalent is `md5(salt || value)::uuid`.
+    """
     return UUID(md5((get_sort_salt() + value).encode(), usedforsecurity=False).hexdigest())

@@ -1,7 +1,7 @@
 """Exceptions raised by the services, and helpers for Django's `ValidationError`.
 
 Services raise `ValidationError` for invalid input and `Model.DoesNotExist` for missing rows. The classes here cover
-conflicts, for which Django has no exception.
+conflicts and unreadable requests, for which Django has no exception.
 """
 
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
@@ -28,7 +28,7 @@ class UnreadableBody(DeadLettersError):
 
 
 class AlreadyPaused(DeadLettersError):
-    """The same user already has an active pause of the same scope."""
+    """The user tried to pause something that the same user has already paused."""
 
 
 def field_error(field: str, problem: str, *, code: str = "invalid") -> ValidationError:
@@ -47,7 +47,10 @@ def field_error(field: str, problem: str, *, code: str = "invalid") -> Validatio
 
 
 def reason_required(purpose: str) -> ValidationError:
-    """Build the error for a missing reason. `purpose` completes the sentence, for example "to purge letters"."""
+    """Build the error for a missing comment in the `reason` field.
+
+    `purpose` completes the sentence "Enter a comment …", for example "to purge letters".
+    """
     message = _("Enter a comment %(purpose)s.") % {"purpose": purpose}
     return ValidationError({"reason": ValidationError(message, code="required")})
 

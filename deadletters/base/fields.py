@@ -1,4 +1,4 @@
-"""Form fields that services and interfaces share."""
+"""Form fields for times and comments, shared by the services, the pages, the admin and the API."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -14,8 +14,8 @@ MAX_REASON = 500
 class LocalDateTimeField(forms.DateTimeField):
     """A date and time that is shown and entered in the current time zone, and cleaned to UTC.
 
-    On the dashboard, `require_permission` activates the viewer's time zone. The field template names it in the label
-    and submits it with the form.
+    On the dashboard, the view decorator `require_permission` activates the user's time zone. The field's template shows
+    that time zone in the label, and submits it with the form.
     """
 
     widget = forms.DateTimeInput(attrs={"type": "datetime-local"}, format="%Y-%m-%dT%H:%M")

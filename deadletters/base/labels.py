@@ -1,4 +1,9 @@
-"""Display labels for codes and names. URLs, filters and database rows hold the code, never its label."""
+"""Display labels for codes and names.
+
+A code is an identifier such as "given_up". URLs, filters and database rows hold the code, never its label.
+`get_label()` uses the label of the model choice with that value. For any other code, it replaces underscores with
+spaces, and translates the result if `_OTHER_CODES` lists it.
+"""
 
 from collections.abc import Mapping
 
@@ -17,6 +22,7 @@ _CHOICE_LABELS = {
     for choice in choices
 }
 
+# The specific failure reasons that sources such as Celery and RabbitMQ report.
 _SOURCE_REASON_LABELS = {
     "terminal": gettext_lazy("Permanent failure"),
     "runs_once": gettext_lazy("Handler may run only once"),
@@ -56,7 +62,7 @@ _OTHER_CODES = {
     gettext_noop("given up"),
     gettext_noop("redelivered"),
     gettext_noop("muted"),
-    # Dispositions, and reasons for skipping a letter
+    # Actions that an operator can request, and reasons for skipping a letter
     gettext_noop("none"),
     gettext_noop("recover"),
     gettext_noop("hold"),
@@ -177,7 +183,7 @@ _OTHER_CODES = {
     gettext_noop("view"),
 }
 
-# Stored names whose words mean something else on the dashboard.
+# Codes for which the dashboard uses a different word than the stored name.
 _RENAMED = {"reason": "comment", "held_by": "blocked by", "no_handler": "unknown task", "retry_now": "recover"}
 
 MAX_NAME = 600
@@ -205,7 +211,7 @@ def get_title(name: str) -> str:
 
 
 def get_reason_title(name: str) -> str:
-    """Return the label for a value of the `reason` filter."""
+    """Return the capitalized label of a failure reason, such as "Permanent failure" for "terminal"."""
     return str(_SOURCE_REASON_LABELS.get(name) or get_title(name))
 
 
@@ -237,5 +243,5 @@ _SOURCE_LABELS: Mapping[str, object] = {
 
 
 def source_label(source: str) -> str:
-    """Return the display name of a source table."""
+    """Return the display name of a source, such as "Inbox" for "wh_inbox". Only built-in sources have such a name."""
     return str(_SOURCE_LABELS[source]) if source in _SOURCE_LABELS else source

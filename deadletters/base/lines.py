@@ -1,4 +1,9 @@
-"""Read the lines of an archive or an import file, which may be compressed with gzip, with a limit on memory."""
+"""Read the lines of an archive or an import file without running out of memory.
+
+Each line is a JSON document, and the file may be compressed with gzip. A small compressed file can expand to a huge
+line (a decompression bomb), so each line's *cost* is limited. The cost is an estimate, in bytes, of the memory that the
+parsed line needs. The limit grows with the size of the file, from `MIN_COST` to `MAX_COST`.
+"""
 
 import gzip
 import os
@@ -7,11 +12,17 @@ from collections.abc import Iterator
 from typing import IO
 
 MAX_COST = 300 * 1024 * 1024
-"""The limit for any line. PostgreSQL stores at most 256 MiB as one jsonb value."""
+"""No line may cost more than this. PostgreSQL stores at most 256 MiB as one jsonb value."""
 MIN_COST = 16 * 1024 * 1024
-"""A line up to this cost is read from any file. A larger line must be in proportion to the size of its file."""
+"""A line up to this cost is accepted, however small its file is."""
 MAX_EXPANSION = 20
-_VALUE_COST = 16  # With the byte itself, less than MAX_EXPANSION, so that an uncompressed file is always in proportion.
+"""Above `MIN_COST`, a line may cost at most this many times the size of its file."""
+_VALUE_COST = 16
+"""The extra cost of each JSON value.
+
+A byte of a line thus costs at most 1 + 16. This must stay below `MAX_EXPANSION`, so that the ratio never rejects an
+uncompressed file.
+"""
 _MAX_BLANK_LINES = 10_000
 _CHUNK_BYTES = 1024 * 1024
 _GZIP_MAGIC = b"\x1f\x8b"
@@ -22,17 +33,24 @@ class UnreadableFile(Exception):
 
 
 def estimate_cost(line: bytes) -> int:
-    """Return the length of a line of JSON, plus an allowance for the memory that each of its values takes."""
+    """Estimate the bytes of memory that a line of JSON needs when it is parsed.
+
+    The estimate is the line's length plus `_VALUE_COST` for each value. Commas and opening brackets count as values.
+    """
     return len(line) + _VALUE_COST * sum(map(line.count, b",[{"))
 
 
 def get_cost_limit(file_size: int) -> int:
-    """Return the highest cost of a line that `read_lines` accepts in a file of this many bytes."""
+    """Return the highest `estimate_cost()` that `read_lines()` accepts for a line in a file of `file_size` bytes."""
     return min(max(MIN_COST, MAX_EXPANSION * file_size), MAX_COST)
 
 
 def read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and content of each line of a seekable file, except blank lines. Raises UnreadableFile."""
+    """Yield `(line number, content)` for each non-blank line of a seekable file, decompressing it if necessary.
+
+    Raises:
+        UnreadableFile: The file is damaged, has a line that is too large, or has too many blank lines in a row.
+    """
     file.seek(0, os.SEEK_END)
     limit = get_cost_limit(file.tell())
     file.seek(0)

@@ -1,4 +1,7 @@
-"""Permission names and the default auth groups."""
+"""The names of the permissions, and the default auth groups that have them.
+
+`docs/how-to/access.md` says what each permission allows. `source_permissions` can limit a permission to some sources.
+"""
 
 VIEW = "deadletters.view_deadletter"
 TRIAGE = "deadletters.triage"
@@ -27,6 +30,7 @@ VIEW_QUEUES = (
 )
 """Read access to the message tables and the delivery log in the admin."""
 
+# The permissions to add, change and delete each configuration model.
 _CONFIGURE = tuple(
     f"{app}.{action}_{model}"
     for app, model in (
@@ -56,4 +60,4 @@ GROUPS = {
     ),
     "Deadletters Reporters": (REPORT,),
 }
-"""Auth groups created after `migrate` if they are missing. `bootstrap` says when an existing one is modified."""
+"""The permissions of each default auth group. `deadletters.bootstrap` creates missing groups after `migrate`."""

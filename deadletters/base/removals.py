@@ -1,4 +1,7 @@
-"""The error for each API field or option that has been removed."""
+"""Error messages for API fields and command-line options that have been removed.
+
+Each message says what to do instead, which is more helpful than "Unknown field".
+"""
 
 from django.utils.translation import gettext_lazy as _
 

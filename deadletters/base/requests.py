@@ -1,4 +1,8 @@
-"""Find a request's client, and check that its body arrived whole and can be parsed."""
+"""Helpers for HTTP requests: find the client's IP address, and check that the body is complete and can be parsed.
+
+The module also defines three keys of `request.META`, through which the views and the stand-alone product's web server
+(`deadletters.standalone.gateway`) exchange information. That server limits the threads and memory of each sender.
+"""
 
 import re
 from collections.abc import Collection, Mapping
@@ -18,26 +22,28 @@ URLENCODED = "application/x-www-form-urlencoded"
 MULTIPART = "multipart/form-data"
 FORM_TYPES = (URLENCODED, MULTIPART)
 WAS_QUEUED = "deadletters.was_queued"
-"""A key in `request.META`: the stand-alone web server has read the body, and limits the threads of its sender."""
+"""Set by the server: it has already read the body and applied its limits, so the view needs no limit of its own."""
 WAS_REFUSED = "deadletters.was_refused"
-"""A key in `request.META`: the stand-alone web server could not serve earlier requests with the same credentials."""
+"""Set by the server: it may have refused earlier requests from this sender, for example under overload."""
 SENDER = "deadletters.sender"
-"""A key in `request.META` for the stand-alone web server: "user ID", "source NAME", "metrics", or "" for nobody."""
+"""Set by Django code to tell the server who sent the request: "user ID", "source NAME", "metrics", or "" if unknown."""
 
+# Matches "192.0.2.1:8000", "[2001:db8::1]:8000" and "[2001:db8::1]".
 _ADDRESS_WITH_PORT = re.compile(r"\[(?P<ipv6>.+)\](?::[0-9]+)?|(?P<ipv4>[0-9.]+):[0-9]+")
 
 
 def get_client_address(request: HttpRequest) -> str | None:
     """Return the client's IP address, or None if it is unknown, as on a Unix socket.
 
-    Each of the PROXY_COUNT trusted proxies appends its peer to X-Forwarded-For, so the client controls only the entries
-    before theirs. If the expected entry is missing or malformed, the result is the address of the connection's peer.
+    The setting PROXY_COUNT is the number of trusted proxies. Each appends the address that connected to it to
+    X-Forwarded-For, so the client's address is that many entries from the end. Earlier entries can be forged. Without
+    proxies, or if that entry is missing or malformed, the result is REMOTE_ADDR.
     """
     return read_client_address(request.META)
 
 
 def read_client_address(environ: Mapping[str, Any]) -> str | None:
-    """Like `get_client_address`, for a request that has not reached Django yet."""
+    """Return the client's IP address from a WSGI environment, or None. See `get_client_address()` for the rules."""
     count = conf().proxy_count
     forwarded = environ.get("HTTP_X_FORWARDED_FOR", "").split(",")
     address = _parse_address(forwarded[-count]) if 0 < count <= len(forwarded) else None
@@ -45,6 +51,10 @@ def read_client_address(environ: Mapping[str, Any]) -> str | None:
 
 
 def _parse_address(text: str) -> str | None:
+    """Return the IP address in `text` without any port or IPv6 zone, or None if it is invalid.
+
+    An IPv4-mapped address such as "::ffff:192.0.2.1" becomes "192.0.2.1".
+    """
     text = text.strip()
     if match := _ADDRESS_WITH_PORT.fullmatch(text):
         text = match["ipv6"] or match["ipv4"]
@@ -56,15 +66,20 @@ def _parse_address(text: str) -> str | None:
 
 
 def check_body(request: HttpRequest, content_types: Collection[str], *, max_bytes: int | None = None) -> bytes:
-    """Read and return the body of a request. An empty body is accepted with any content type.
+    """Read and return the body of a request, after checking that it is complete and has an accepted type.
 
-    Django treats a body that it cannot read as empty, so a view would act on its defaults.
+    Django treats a body that it cannot read as empty, so without this check a view would act on its default values.
 
-    `max_bytes` replaces DATA_UPLOAD_MAX_MEMORY_SIZE. With it, `request.body` cannot be used afterwards.
+    Args:
+        request: The request to check.
+        content_types: The accepted content types. An empty body is accepted with any type.
+        max_bytes: A size limit to use instead of DATA_UPLOAD_MAX_MEMORY_SIZE. If it is given, `request.body` cannot be
+            used afterwards.
 
     Raises:
-        UnreadableBody: The body has no length (411); has another type, is compressed or is a multipart form that a
-            middleware has consumed (415); or is incomplete or a malformed form (400).
+        UnreadableBody: Its status is 400 if the body is incomplete or is a malformed form, and 411 if Content-Length is
+            missing. It is 415 if the body has another type, is compressed, or is a multipart form that a middleware has
+            already consumed.
         RequestDataTooBig: The body exceeds the limit.
     """
     try:
@@ -129,12 +144,16 @@ def _unsupported_type(content_types: Collection[str]) -> UnreadableBody:
 
 
 def _has_unread_body(request: HttpRequest) -> bool:
-    """Under WSGI, Django reads only as many bytes as Content-Length announces. Under ASGI, it reads them all."""
+    """Return True if a request that seems empty has a body, which Django ignored for lack of a Content-Length.
+
+    This happens only under WSGI, where Django reads just the announced number of bytes. Under ASGI, it reads them all.
+    """
     stream = request.META.get("wsgi.input")
     if stream is None:
         return False
     if "Transfer-Encoding" in request.headers:
         return True
-    # HTTP/2 announces a body with neither header. In HTTP/1, reading could wait for the client's next request.
+    # An HTTP/2 body needs neither Content-Length nor Transfer-Encoding, so try to read a byte. In HTTP/1, that read
+    # could block until the client's next request, unless the server ends the stream (`wsgi.input_terminated`).
     is_http2_or_later = not request.META.get("SERVER_PROTOCOL", "HTTP/1").startswith("HTTP/1")
     return bool((is_http2_or_later or request.META.get("wsgi.input_terminated")) and stream.read(1))

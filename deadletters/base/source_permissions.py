@@ -1,7 +1,11 @@
-"""The sources for which a user has a permission.
+"""Work out the sources, such as services and queues, for which a user has a permission.
 
-A permission that comes only from auth groups with a `SourceLimit` applies to the sources of those groups. Services
-enforce this with `audit.log.authorize()`, and pages ask `get_allowed_sources()` before they offer an action.
+A permission normally applies to every source. A `SourceLimit` restricts the permissions of one auth group to some
+sources. A user's permission is *limited* if the user has it only through such groups. It then applies to the sources of
+all those groups together. Viewing is never limited.
+
+Services enforce the limits with `audit.log.authorize()`, and pages call `get_allowed_sources()` before they offer an
+action.
 """
 
 from collections import defaultdict
@@ -21,12 +25,15 @@ from queues.masking.text import mask_and_truncate
 
 MAX_LISTED_SOURCES = 10
 SAMPLE_SIZE = 100
-"""The letters of a refused selection whose sources are named."""
+"""The number of letters per queryset that `explain_selection_refusal()` reads, to name their sources in its message."""
 
 
 @dataclass(frozen=True)
 class AllowedSources:
-    """A set of values of `DeadLetter.source_table`. `names` is None for every source, including future ones."""
+    """The sources on which a user may act, as values of `DeadLetter.source_table`.
+
+    `names` is None if every source is allowed, including future ones. An instance is falsy if no source is allowed.
+    """
 
     names: frozenset[str] | None
 
@@ -41,11 +48,11 @@ class AllowedSources:
         return self.names is None
 
     def covers(self, sources: Iterable[str] | None) -> bool:
-        """Return True if each of the sources is allowed. None stands for every source."""
+        """Return True if all of `sources` are allowed. Pass None to ask whether every possible source is allowed."""
         return self.names is None or (sources is not None and self.names.issuperset(sources))
 
     def as_list(self) -> list[str] | None:
-        """Return the value to store in a column. NULL stands for every source."""
+        """Return the sorted names for storing in an array column, or None if every source is allowed."""
         return None if self.names is None else sorted(self.names)
 
     def as_filter(self) -> Q:
@@ -75,12 +82,16 @@ def get_allowed_sources(user: Any, *permissions: str) -> AllowedSources:
 
 
 def combine_sources(first: list[str] | None, second: list[str] | None) -> list[str] | None:
-    """Return the sources that either of two decisions covers. None stands for every source."""
+    """Return the sorted union of two lists of sources. None, as an argument or the result, means every source."""
     return None if first is None or second is None else sorted({*first, *second})
 
 
 def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -> str:
-    """Return why a user's limits forbid an action on these sources (None for every source), or "" if they do not."""
+    """Return an error message if the user's permission does not cover all of `sources`, or "" if it does.
+
+    `sources` is None for an action that affects every source. Only source limits are checked: the result is also "" if
+    the user lacks the permission altogether.
+    """
     allowed = get_allowed_sources(user, permission)
     if allowed.names is None or not user.has_perm(permission):
         return ""
@@ -99,7 +110,10 @@ def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -
 
 
 def explain_selection_refusal(user: Any, permission: str, *querysets: QuerySet[DeadLetter]) -> str:
-    """Return why a user's limits forbid an action on all of these letters, or "" if they allow it on any."""
+    """Return an error message if the user's source limits exclude every one of these letters.
+
+    The result is "" if the user may act on at least one of the letters, or if there are no letters.
+    """
     allowed = get_allowed_sources(user, permission)
     if allowed.is_all or any(letters.filter(allowed.as_filter()).exists() for letters in querysets):
         return ""
@@ -117,7 +131,10 @@ def describe_sources(sources: Iterable[str]) -> str:
 
 
 def _get_limits(user: Any) -> Mapping[str, frozenset[str]]:
-    """Return the sources of each permission that the user has only through limited groups."""
+    """Return `{permission: allowed sources}` for the user's limited permissions, cached on the user object.
+
+    A permission that is missing from the result has no source limit.
+    """
     if getattr(user, "is_superuser", False) or not hasattr(user, "groups"):  # The CLI's user has no groups.
         return {}
     if not hasattr(user, "deadletters_limits"):
@@ -139,7 +156,8 @@ def _load_limits(user: Any) -> Mapping[str, frozenset[str]]:
         else:
             unlimited.add(f"{app_label}.{codename}")
     return {
-        # A message that was rejected on receipt belongs to the inbox, to which its recovery sends it.
+        # `BROKER` is the source of messages that were rejected before they reached the inbox. Recovery sends them to
+        # the inbox, so a permission for the inbox covers them too.
         permission: frozenset(names | {BROKER} if INBOX in names else names)
         for permission, names in limits.items()
         if permission not in unlimited and not _is_granted_without_groups(user, permission)
@@ -151,6 +169,8 @@ def _is_granted_without_groups(user: Any, permission: str) -> bool:
     for backend in get_backends():
         if permission in getattr(backend, "get_user_permissions", lambda _user: ())(user):
             return True
+        # Some backends implement only `has_perm()`. If that grants a permission that none of the user's groups has,
+        # the grant must be direct.
         if permission not in getattr(backend, "get_group_permissions", lambda _user: ())(user):
             try:
                 if hasattr(backend, "has_perm") and backend.has_perm(user, permission, None):

@@ -1,4 +1,8 @@
-"""Wake-ups for the recovery tasks. Each is sent when the current transaction commits."""
+"""Wake-ups, which start the Celery tasks for recovery without waiting for their next scheduled run.
+
+The *scheduler* finds due letters and adds them to recovery runs. The *dispatcher* sends the letters of each run (see
+`deadletters.recovery`). A wake-up is sent when the current transaction commits, so that the task sees its changes.
+"""
 
 from dataclasses import replace
 
@@ -11,7 +15,7 @@ from queues.workers.wakeups import Wakeup
 DISPATCHER = Wakeup(task="deadletters.dispatch_runs", role="recovery")
 SCHEDULER = Wakeup(task="deadletters.recover_due", role="recovery")
 APPLY_CHANGES = "apply changes"
-"""The name of the periodic work that `wake_scheduler` asks for."""
+"""The name of the periodic job that `wake_scheduler()` makes due. `deadletters.periodic_work` defines the job."""
 
 
 def wake_dispatcher() -> None:
@@ -25,6 +29,6 @@ def wake_dispatcher_after(seconds: float) -> None:
 
 
 def wake_scheduler() -> None:
-    """Ask the scheduler to continue pending policy updates, and to send the letters that an operator has requested."""
+    """Ask the scheduler to apply pending policy changes, and to recover the letters that operators have requested."""
     transaction.on_commit(lambda: periodic.make_due(APPLY_CHANGES), robust=True)
     wakeups.send_on_commit(SCHEDULER)

@@ -1,4 +1,7 @@
-"""Layout of the stacked bar charts rendered by `components/chart.html`.
+"""Layout of the stacked bar charts rendered by `components/chart.html`. Start with `build_bar_chart()`.
+
+A chart has one bar for each interval (*step*) of its time axis. A bar is a stack of segments, one for each *series*,
+which is a named category of the counts.
 
 Horizontal coordinates are percentages, so a chart fills any width without scaling its labels. Vertical coordinates are
 pixels from the top. Both are strings because templates would localize numbers.
@@ -18,7 +21,7 @@ from deadletters.base.labels import format_time_unit
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 
 Bucket = tuple[datetime, str, int]
-"""The start of a time interval, a series and its count."""
+"""One data point: `(start of its time interval, series name, count)`."""
 
 MAX_SERIES = 5
 """The number of series shown separately. Smaller series are merged into OTHERS."""
@@ -48,7 +51,10 @@ class Mark:
 
 @dataclass(frozen=True, kw_only=True)
 class Axis:
-    """A time axis of `steps` intervals of length `step`, in the wall-clock time of the zone of `start`."""
+    """A time axis that begins at `start` and has `steps` intervals, each of length `step`.
+
+    Lengths are measured in wall-clock time, in the time zone of `start`.
+    """
 
     start: datetime
     step: timedelta
@@ -92,7 +98,7 @@ class Bar:
 
 @dataclass(frozen=True, kw_only=True)
 class Tick:
-    """The label of an axis or a `Mark`, and its coordinate."""
+    """A label on an axis or on the line of a `Mark`. `position` is its x or y coordinate."""
 
     position: str
     label: str
@@ -100,10 +106,13 @@ class Tick:
 
 @dataclass(frozen=True, kw_only=True)
 class BarChart:
-    """A laid-out chart.
+    """A bar chart with all its coordinates computed, ready for the template.
 
-    `top` and `bottom` bound the plot area. `series` holds the legend labels by `Segment.index`, `zone` is the
-    abbreviated time zone of the x axis, and `summary` is the text alternative.
+    Attributes:
+        top, bottom: The y coordinates of the edges of the plot area.
+        series: The labels of the legend. `Segment.index` is an index into this sequence.
+        zone: The abbreviated time zone of the x axis.
+        summary: A text alternative for screen readers.
     """
 
     height: int
@@ -135,7 +144,7 @@ class _Scale:
         return 100 * (self.axis.offset(at) / self.axis.span)
 
     def bar_height(self, number: int) -> float:
-        """Return the height of a bar. Any non-zero count is at least one unit high."""
+        """Return the height in pixels of a bar for the count `number`. A non-zero count is at least one pixel high."""
         return max(number / self.top_count * (self.bottom - MARGIN_TOP), 1.0 if number else 0.0)
 
 
@@ -201,6 +210,7 @@ def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], sca
     gap = (right - left) / 6
     visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
     subtotals = accumulate((number for _index, _name, number in visible), initial=0)
+    # The boundaries between the segments, in pixels above the base of the bar.
     heights = [subtotal / (total or 1) * scale.bar_height(total) for subtotal in subtotals]
     segments = [
         Segment(
@@ -262,6 +272,7 @@ def _build_x_ticks(scale: _Scale) -> Sequence[Tick]:
 
 
 def _get_tick_interval(axis: Axis) -> timedelta:
+    """Return the shortest round interval between labels that gives the x axis at most `_MAX_X_TICKS` of them."""
     minimum = max(axis.step, DAY) if axis.span > 2 * DAY else axis.step
     candidates = (
         interval for interval in _TICK_INTERVALS if interval >= minimum and interval * _MAX_X_TICKS >= axis.span

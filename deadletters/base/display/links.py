@@ -1,6 +1,11 @@
-"""Links to other sites, from the URL templates in the `LINKS` and `SUBJECT_LINKS` settings.
+"""Build links to external tools from the URL templates in the `LINKS` and `SUBJECT_LINKS` settings.
 
-A template is trusted, and the values that fill it are not. Each function returns "" if there is no safe link.
+A template is a URL with placeholders, such as "https://jaeger.example/trace/{trace_id}". Each entry of `LINKS` is a
+dictionary with one template for each *kind* of link ("code", "logs" and so on). Its "source" and "type" patterns select
+the letters that it applies to. `SUBJECT_LINKS` has one template for each subject type. See `docs/how-to/links.md`.
+
+Templates are trusted, but the values that fill them come from messages and are not. Each `get_*_url()` function returns
+"" if it cannot build a safe link.
 """
 
 import re
@@ -15,14 +20,15 @@ from queues.core.sources import SHORT_NAMES
 from queues.masking.text import MASK, mask_subject, mask_text
 
 MAX_URL_LENGTH = 4_000
-"""Half of what common servers accept, because a redirect to a sign-in page encodes the URL again."""
+"""About half the length that common servers accept, because a redirect to a sign-in page encodes the URL again."""
 
 LOG_KINDS = ("logs", "trace")
 HEADER = "header:"
-"""The prefix of a placeholder that names a header."""
+"""The prefix of a placeholder for a message header, as in `{header:request_id}`."""
 
 _LOG_PLACEHOLDERS = ["id", "trace_id", f"{HEADER}NAME", "task", "source", "from", "to", "from_ms", "to_ms"]
-_PLACEHOLDERS: dict[str, tuple[list[str], list[str]]] = {  # The required and the optional ones.
+# The `(required, optional)` placeholders of each kind of link.
+_PLACEHOLDERS: dict[str, tuple[list[str], list[str]]] = {
     "code": (["path"], ["build", "line"]),
     "compare": (["previous", "build"], []),
     "issue": ([], ["title", "body"]),
@@ -32,16 +38,24 @@ _PLACEHOLDERS: dict[str, tuple[list[str], list[str]]] = {  # The required and th
 }
 _KEYS = ("source", "type", "root", "code", "compare", "issue", *LOG_KINDS)
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
+# A log template can contain JSON. This pattern matches `{trace_id}`, but not `{"a":1}`.
 _LOG_PLACEHOLDER = re.compile(r"(\{[\w.:-]+\})")
+# The values that are safe in a log link. The log viewer decodes a value and puts it in a query, where a quote or a
+# backslash would change the query's meaning.
 _LOG_VALUE = re.compile(r"[\w .:/=;,@+|-]{1,500}")
-"""A log viewer decodes a value into JSON and then into a query, where a quote or a backslash would change the query."""
+# A scheme, host and optional port, such as "https://git.example:8443".
 _ORIGIN = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:]+\])(?::\d{1,5})?(?=[/?#]|\Z)", re.IGNORECASE)
+# A character that must be percent-encoded: a brace, backslash, whitespace, control character or stray "%".
 _UNESCAPED = re.compile(r"[{}\\\s\x00-\x1f]|%(?![\da-fA-F]{2})")
+# A value with one of these markers was masked, erased or truncated, so a link built from it would be wrong.
 _REDACTION_MARKERS = (MASK, ERASED, "… (truncated, ", "… (cut, ")
 
 
 def find_problems() -> Iterator[str]:
-    """Yield a sentence for each invalid entry or template. It omits the URL, which may contain credentials."""
+    """Yield an error message for each mistake in the `LINKS` and `SUBJECT_LINKS` settings.
+
+    The messages never quote a URL, because it may contain credentials.
+    """
     entries, subjects = conf().links, conf().subject_links
     if not isinstance(entries, list | tuple):
         yield "LINKS must be a list of dictionaries."
@@ -70,11 +84,13 @@ def _find_entry_problems(name: str, entry: object) -> Iterator[str]:
 
 
 def _check_template(template: object, kind: str) -> str:
+    """Return the first problem with a URL template as the end of a sentence ("must contain {id}"), or "" if valid."""
     if not isinstance(template, str) or not _ORIGIN.match(template):
         return "must start with http:// or https:// and a host without placeholders or credentials"
     required, optional = _PLACEHOLDERS[kind]
     if kind in LOG_KINDS:
         template = _encode_literals(template)
+    # Any header name is valid, so `{header:request_id}` is checked as `{header:NAME}`.
     names = [re.sub(f"^{HEADER}.+", f"{HEADER}NAME", name) for name in _PLACEHOLDER.findall(template)]
     if kind in LOG_KINDS and not names:
         return "must contain a placeholder, such as {id} or {trace_id}, whose braces are not percent-encoded"
@@ -93,14 +109,20 @@ def _check_template(template: object, kind: str) -> str:
 
 
 def _encode_literals(template: str) -> str:
-    """Percent-encode the braces, quotes and spaces of the JSON or query around a log template's placeholders."""
-    parts = _LOG_PLACEHOLDER.split(template)
+    """Percent-encode the braces, quotes and spaces in a log template, except for the placeholders themselves.
+
+    Log viewers put JSON or a query in their URLs, and this lets users write such a template without encoding it.
+    """
+    parts = _LOG_PLACEHOLDER.split(template)  # Literal text is at the even indexes, and placeholders at the odd ones.
     parts[::2] = [quote(part, safe="%/:?#[]@!$&'()*+,;=") for part in parts[::2]]
     return "".join(parts)
 
 
 def get_templates(source: str, message_type: str) -> Mapping[str, str]:
-    """Return the first entry of `LINKS` that matches a letter's `source_table` and type, or an empty one."""
+    """Return the first entry of the `LINKS` setting that matches a letter's source and message type.
+
+    The result is an empty mapping if no entry matches, or if the link settings have any mistake.
+    """
     if any(find_problems()):
         return {}
     names = (source, SHORT_NAMES.get(source, source))
@@ -112,7 +134,14 @@ def get_templates(source: str, message_type: str) -> Mapping[str, str]:
 
 
 def get_code_url(templates: Mapping[str, str], build: str, file: str, line: str) -> str:
-    """Return the URL of a line in the repository, given a file's path in a masked traceback."""
+    """Return the URL of a line of code in the repository, or "" if there is no safe link.
+
+    Args:
+        templates: The result of `get_templates()`. Its "root" is the repository's directory in tracebacks, such as
+            "/app", and may contain wildcards. A file outside that directory gets no link.
+        build: The build on which the task failed.
+        file, line: The path and line number of a frame in a masked traceback.
+    """
     if "code" not in templates:
         return ""
     root_patterns = re.split(r"[/\\]", templates["root"].rstrip("/\\"))
@@ -130,12 +159,15 @@ def get_compare_url(templates: Mapping[str, str], previous: str, build: str) -> 
 
 
 def get_issue_url(templates: Mapping[str, str], title: str, body: str) -> str:
-    """Return the URL of the tracker's form for a new issue, given masked texts."""
+    """Return the URL of the issue tracker's form for a new issue. `title` and `body` must already be masked."""
     return _fill(templates.get("issue", ""), title=title, body=body)
 
 
 def get_log_url(template: str, get_value: Callable[[str], str]) -> str:
-    """Return the URL of a letter's logs or trace, given a function that returns the value of a placeholder."""
+    """Return the URL of a letter's logs or trace, or "" if a value is missing, secret or unsafe in a log query.
+
+    `get_value` takes the name of a placeholder in `template`, such as "trace_id", and returns its value.
+    """
     template = _encode_literals(template)
     values = {name: get_value(name) for name in _PLACEHOLDER.findall(template)}
     is_safe = all(_LOG_VALUE.fullmatch(value) and mask_text(value) == value for value in values.values())
@@ -143,7 +175,7 @@ def get_log_url(template: str, get_value: Callable[[str], str]) -> str:
 
 
 def get_object_url(subject_type: str, subject_id: str) -> str:
-    """Return the URL of the application's own page for a subject."""
+    """Return the URL of a subject, such as an order, in the user's own application, or "" if there is no safe link."""
     if any(find_problems()) or subject_type not in conf().subject_links:
         return ""
     is_masked = mask_subject(subject_type, subject_id) != subject_id
@@ -151,11 +183,16 @@ def get_object_url(subject_type: str, subject_id: str) -> str:
 
 
 def _clean_build(build: str) -> str:
+    """Return a build's masked name for use in a URL, or "" if the build is unversioned or its name is too long."""
     return "" if build == UNVERSIONED or len(build) > MAX_URL_LENGTH else mask_text(build)
 
 
 def _fill(template: str, **values: str) -> str:
-    """Replace the placeholders with percent-encoded values. Only `path` keeps its slashes."""
+    """Return the template with its placeholders replaced by percent-encoded values, or "" if the link is unusable.
+
+    A link is unusable if it is too long, or if a value is empty, redacted or has a "." or ".." path segment. An issue's
+    `title` and `body` are free text, so their values are not checked. Slashes are encoded, except in `path`.
+    """
     for name in set(_PLACEHOLDER.findall(template)) - {"title", "body"}:
         value = values[name]
         if not value:

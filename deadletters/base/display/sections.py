@@ -33,7 +33,9 @@ class Section(Generic[T]):
 
 
 def load_section(name: str, query: Callable[[], T], *, seconds: float | None = None) -> Section[T]:
-    """Run `query` with a statement timeout. Database errors are logged and returned; other exceptions propagate.
+    """Load an optional part of a page by running `query` with a statement timeout.
+
+    A database error is logged, and reported in the result's `error`. Other exceptions propagate.
 
     Args:
         name: Identifies the section in the log.

@@ -23,7 +23,10 @@ PRECISION = timedelta(minutes=1)
 
 
 def record_visit(session: SessionBase) -> None:
-    """Record a page view. Do not call this for polling requests, or an unattended page would never end its visit."""
+    """Store the time of this page view in the session, and start a new visit if the user has been away for `GAP`.
+
+    Do not call this for polling requests, or the visit would never end while a page is left open.
+    """
     now = timezone.now()
     seen_at = _get_time(session, SEEN_AT)
     if seen_at and now - seen_at < PRECISION:
@@ -32,8 +35,8 @@ def record_visit(session: SessionBase) -> None:
     if seen_at and now - seen_at > GAP:
         session[PREVIOUS_VISIT] = seen_at.isoformat()
     session[SEEN_AT] = now.isoformat()
-    # SessionMiddleware would replace the page with an error if the session store is read-only, so save here instead.
-    # A cookie session marks itself as modified again.
+    # Save here instead of in SessionMiddleware, which would fail the request if the session store is read-only.
+    # With cookie sessions, `save()` sets `modified` again, so the middleware still sends the cookie.
     session.modified = was_modified
     try:
         session.save()

@@ -1,6 +1,15 @@
 """List filters, shared by the dashboard, the command line and recovery runs.
 
-A filter is an immutable value that `ListFilter.parse()` builds from query parameters, using a Django form.
+A filter is an immutable value that `ListFilter.parse()` builds from query parameters, using a Django form. Start
+with `base.py`.
+
+Terms:
+
+- A *term* is a parameter that narrows the list, such as `status=open`.
+- An *option* is a parameter that changes how the list is displayed, such as its sort order.
+- A *chip* is the small label with which a page shows an active term, with a link to remove the term.
+- A *cursor* is the position at which a page of the list starts. See `pagination.py`.
+- A *scope* is a selection of letters for a recovery run or a bulk action. See `selection.py`.
 
 To add a filter parameter, for example to the list of dead letters:
 

@@ -20,7 +20,11 @@ TARGETS = {
 
 @dataclass(frozen=True, kw_only=True)
 class AuditFilter(TimeRangeFilter):
-    """Selects audit entries. `q` is the ID of any target, or text to find in the comment."""
+    """Selects entries of the audit log.
+
+    `target` selects the type of object that an action affected. `q` is either the ID of such an object, or text to find
+    in the entry's comment.
+    """
 
     after: NumberedCursor | None = None
     actor: str = term(TextField(label=_("User")))

@@ -1,4 +1,9 @@
-"""Base classes for list filters, and the form that validates their parameters."""
+"""Base classes for list filters, and the form that validates their parameters.
+
+A filter is a frozen dataclass with one attribute for each query parameter of a list. A *term* is a parameter that
+narrows the list, and an *option* changes how the list is displayed. Both are declared with a form field, from which
+`FilterForm` builds its fields. A filter only holds the values; each list's query code applies them.
+"""
 
 import dataclasses
 from collections.abc import Mapping
@@ -30,7 +35,7 @@ from queues.masking.text import mask_text
 SIZES = (25, 50, 100)
 DEFAULT_SIZE = 50
 EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner", "subject_type")
-"""The terms that queries compare with a whole value that is stored unmasked."""
+"""The terms that are compared for equality with a column that is stored unmasked. See `ListFilter.names_secret`."""
 
 
 def term(form_field: TextField) -> Any:
@@ -120,14 +125,15 @@ class Chip:
 
 @dataclass(frozen=True, kw_only=True)
 class ListFilter:
-    """The rows and the page that a list shows. Subclasses declare parameters with `term()` and `option()`.
+    """The query parameters of a list, which select its rows and the current page.
 
-    Use `parse()` for user input. The constructor checks the format of values, but neither normalizes them nor limits
-    their length.
+    Subclasses declare parameters with `term()` and `option()`. Use `parse()` for user input. The constructor checks the
+    format of values, but neither normalizes them nor limits their length.
 
     Attributes:
         after: Cursor of the last row of the previous page, or None for the first page.
         size: Rows per page.
+        title, unfiltered_title: The name of the list in `describe()`, with and without active terms.
     """
 
     after: AnyCursor | None = None
@@ -140,7 +146,7 @@ class ListFilter:
     """Alternative parameter names, as `{alias: name}`."""
 
     def __post_init__(self) -> None:
-        # A query would treat a malformed ID as absent and match every row.
+        # Validate even without `parse()`, because a query would treat a malformed ID as absent and match every row.
         for name, form_field in self.get_form_fields().items():
             form_field.validate(getattr(self, name))
 
@@ -169,7 +175,7 @@ class ListFilter:
 
     @classmethod
     def get_cursor_class(cls, _cleaned_data: Mapping[str, Any]) -> type[AnyCursor]:
-        """Return the class that parses `after`. Override this if it depends on the sort order."""
+        """Return the cursor class that parses the `after` parameter. Override this if the sort order determines it."""
         return cls.cursor_class
 
     @property
@@ -184,10 +190,10 @@ class ListFilter:
 
     @property
     def names_secret(self) -> bool:
-        """True if an exact term has a value that pages would mask.
+        """True if the filter searches for an exact value that the pages would mask as a secret.
 
-        Such a filter must match nothing, without reading any row, because a match would confirm a guess. Any other
-        value can equal only a stored value that pages show in full.
+        Queries must then return nothing, without reading any row. Otherwise a user could confirm a guess at a masked
+        value by filtering for it.
         """
         values = [getattr(self, name, "") for name in EXACT_TERMS]
         stream = getattr(self, "stream", "")
@@ -196,19 +202,20 @@ class ListFilter:
         return any(mask_text(value) != value for value in values if value)
 
     def query(self, **changes: str) -> str:
-        """Return the canonical query string, without "?".
+        """Return this filter as a URL query string, without "?" and without parameters that have their default value.
 
-        `changes` override parameters, and an empty value removes one. The result selects the first page unless
+        `changes` override parameters, and an empty value removes a parameter. The result selects the first page unless
         `changes` includes `after`.
         """
         params = {}
+        # The terms are listed first, although `get_form_fields()` repeats them, to put them in display order.
         for name in (*self.get_term_fields(), *self.get_form_fields(), "size"):
             value, default = getattr(self, name), getattr(type(self), name)
             params[name] = "" if value == default else value
         return urlencode({name: value for name, value in (params | changes).items() if value})
 
     def chips(self, display_values: Mapping[str, str] | None = None) -> list[Chip]:
-        """Return a chip for each active term.
+        """Return a `Chip` (a label with a link to remove it) for each active filter term.
 
         Args:
             display_values: Text to show instead of a value, by parameter name, such as a group's title for its ID.
@@ -225,7 +232,10 @@ class ListFilter:
         ]
 
     def describe(self, display_values: Mapping[str, str] | None = None) -> str:
-        """Return an unmasked summary such as "Dead letters (Status: Open, Owner: ann)". See `chips()`."""
+        """Return an unmasked summary of the filter, such as "Dead letters (Status: Open, Owner: ann)".
+
+        `display_values` maps a parameter's name to text to show instead of its value, such as a group's title.
+        """
         if self.is_empty:
             return str(self.unfiltered_title)
         return f"{self.title} ({', '.join(map(str, self.chips(display_values)))})"
@@ -243,25 +253,28 @@ class TimeRangeFilter(ListFilter):
     @classmethod
     @cache
     def get_term_fields(cls) -> Mapping[str, TextField]:
-        """List the time range after the terms of the subclass."""
+        """Return the form fields of the terms, with `since` and `until` moved to the end of the display order."""
         fields = dict(super().get_term_fields())
         time_range = {name: fields.pop(name) for name in ("since", "until")}
         return fields | time_range
 
     def times(self, now: datetime) -> tuple[datetime | None, datetime | None]:
-        """Return `(since, until)` as datetimes, with None for an open end. Ages count back from `now`."""
+        """Return `(since, until)` as datetimes, with None for an open end. "24h" means 24 hours before `now`."""
         return (
             parse_time(self.since, now) if self.since else None,
             parse_time(self.until, now) if self.until else None,
         )
 
     def with_absolute_times(self, now: datetime) -> Self:
-        """Return a copy whose range no longer moves with the clock."""
+        """Return a copy in which relative times such as "24h" are replaced by timestamps, counting back from `now`."""
         since, until = (time.isoformat() if time else "" for time in self.times(now))
         return replace(self, since=since, until=until)
 
     def frozen_at(self, now: datetime) -> Self:
-        """Return a first-page copy with an absolute time range that ends by `now`, so later rows never match."""
+        """Return a copy of the filter that never matches rows from after `now`.
+
+        Relative times such as "24h" become timestamps, `until` is capped at `now`, and the cursor is cleared.
+        """
         since, until = self.times(now)
         return replace(
             self, after=None, since=since.isoformat() if since else "", until=min(until or now, now).isoformat()

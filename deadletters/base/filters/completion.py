@@ -1,4 +1,8 @@
-"""Autocompletion of the last token of a search. Values from the database come from `reports.autocomplete`."""
+"""Autocompletion for the search box of the dead letters.
+
+A search consists of tokens, each of which is a word or a `key:value` pair (see `search`). This module finds the token
+that the user is typing, and suggests replacements for it. `reports.autocomplete` supplies values from the database.
+"""
 
 import re
 from dataclasses import dataclass
@@ -7,7 +11,8 @@ from django.core.exceptions import ValidationError
 
 from deadletters.base.filters.search import KEYS, OFFERED_KEYS, SEARCH_FIELDS, format_term, tokenize
 
-# Starting only at a token boundary or a quote keeps the search linear.
+# Matches the unfinished token at the end of a search, such as `sta`, `status:op` or `type:"shop.P`. A match can start
+# only at a token boundary or a quote, which keeps the matching time linear.
 _LAST_TOKEN = re.compile(r'(?:(?<![^\s"])|(?="))(?:(?P<key>[a-z_]{1,40}):)?(?:"(?P<quoted>[^"]*)|(?P<bare>[^\s"]*))$')
 
 
@@ -47,7 +52,7 @@ def get_last_token(search: str) -> PartialToken:
 
 
 def suggest_keys(search: str, token: PartialToken) -> list[Suggestion]:
-    """Suggest keys whose name or alias starts with the token, except those used earlier in the search."""
+    """Suggest the search keys whose name or alias starts with the token's text, unless the search already has them."""
     try:
         used = {KEYS.get(key) for key, _value in tokenize(search[: token.start])}
     except ValidationError:
@@ -61,7 +66,10 @@ def suggest_keys(search: str, token: PartialToken) -> list[Suggestion]:
 
 
 def suggest_value(key: str, value: str, description: str = "") -> Suggestion:
-    """Suggest `key:value`. A subject type such as `order:` is incomplete, because it still needs an ID."""
+    """Return the suggestion `key:value` for the search box.
+
+    The suggestion is marked as incomplete if the value is only a subject's type, such as `order:`, without an ID.
+    """
     is_subject_type = key == "subject" and value.endswith(":")
     return Suggestion(
         text=format_term(OFFERED_KEYS.get(key, key), value), description=description, is_complete=not is_subject_type

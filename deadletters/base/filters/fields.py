@@ -115,7 +115,7 @@ class ChoiceField(TextField):
 
 
 class SubjectField(PatternField):
-    """A subject, as type:id. Only the ID may contain colons."""
+    """A subject written as `type:id`, such as `order:42`. Only the ID may contain colons."""
 
     def __init__(self, **kwargs: Any) -> None:
         errors = {"invalid": _("Enter a subject as type:id, for example order:42.")}
@@ -147,10 +147,10 @@ class OwnerField(TextField):
 
 
 class TimeField(TextField):
-    """A time in a format that `parse_time()` accepts.
+    """An ISO 8601 date or time, or an age such as "24h". See `parse_time()`.
 
-    A value without a UTC offset gets the offset of the active time zone. Links, saved views and recovery runs made
-    from the filter therefore mean the same instant to every user and worker.
+    A value without a UTC offset gets the offset of the active time zone. Links, saved views and recovery runs made from
+    the filter therefore mean the same instant to every user and worker.
     """
 
     suggestions = ("1h", "24h", "7d", "30d")
@@ -186,7 +186,10 @@ class TimeField(TextField):
 
 
 class EndTimeField(TimeField):
-    """The exclusive end of a range. A date without a time includes that day, so it becomes the next midnight."""
+    """The exclusive end of a time range.
+
+    A date without a time is converted to the following midnight, so that the range includes that whole day.
+    """
 
     def to_python(self, value: Any) -> str:
         with suppress(ValueError, OverflowError):

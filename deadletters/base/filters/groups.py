@@ -25,16 +25,17 @@ GROUPED_BY = {"error": _("error"), "type": _("task")}
 TYPE_SORTS = ("last_seen", "open", "total")
 """The sort orders available when letters are grouped by message type."""
 
-_CursorClass = type[AnyCursor]  # Inside GroupFilter, `type` is a filter term.
+_CursorClass = type[AnyCursor]  # Defined here because the attribute `GroupFilter.type` shadows the builtin.
 
 
 @dataclass(frozen=True, kw_only=True)
 class GroupFilter(ListFilter):
     """Selects and sorts failure groups.
 
-    With `by="type"`, the list counts letters by message type, and supports only `source`, `q` and `TYPE_SORTS`.
+    With `by="type"`, the list has a row for each message type instead of each group. It then supports only the terms
+    `source` and `q`, and the sort orders in `TYPE_SORTS`.
 
-    With a `source`, counts and times cover only the letters from that source.
+    If `source` is set, each row's counts and times cover only the letters from that source.
     """
 
     after: Cursor | CountCursor | None = None
@@ -80,7 +81,7 @@ class GroupFilter(ListFilter):
 
     @property
     def source_table(self) -> str | None:
-        """The stored value of `source`, or None for all sources."""
+        """The `source` parameter as it is stored in `DeadLetter.source_table`, or None for all sources."""
         return get_source_table(self.source)
 
     @property

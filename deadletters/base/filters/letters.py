@@ -1,4 +1,8 @@
-"""Filter for the list of dead letters."""
+"""The filter for the list of dead letters, and the form fields that only make sense for letters.
+
+URLs and searches use readable values, such as `status=open`, where the table stores numbers or table names. The
+mappings and the properties of `LetterFilter` convert between the two.
+"""
 
 import re
 from collections.abc import Mapping
@@ -36,9 +40,10 @@ from queues.masking.text import mask_subject
 
 # These map the values used in URLs and searches to the values stored in `wh_dead_letters`.
 STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4, "redelivered": 5}
-DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}
+DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}  # The action that an operator has requested.
 SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events", "broker": "broker"}
 CAUSES = {cause.value: cause for cause in Cause}
+# A specific reason that a source reports (`SOURCE_REASONS`) maps to the number of its general `FailureReason`.
 REASONS = {
     **{reason.name.lower(): int(reason) for reason in FailureReason},
     **{name: int(reason.failure_reason) for name, reason in SOURCE_REASONS.items()},
@@ -56,7 +61,7 @@ SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
 
 
 def reason_name(number: int) -> str:
-    """Return the filter value for a stored failure reason: its name, or its number if it has no name."""
+    """Convert a stored failure reason to its name, such as "lease_expired". An unknown number is returned as text."""
     try:
         return FailureReason(number).name.lower()
     except ValueError:
@@ -64,14 +69,14 @@ def reason_name(number: int) -> str:
 
 
 class CodeField(ChoiceField):
-    """A choice among codes such as `given_up`, labelled as elsewhere in the dashboard."""
+    """A choice among codes such as `given_up`, which takes the label of each code from `get_label()`."""
 
     def __init__(self, codes: Mapping[str, object], **kwargs: Any) -> None:
         super().__init__({code: capfirst(lazy(get_label, str)(code)) for code in codes}, **kwargs)
 
 
 class LetterSubjectField(SubjectField):
-    """A subject, or `NO_SUBJECT`."""
+    """A subject written as `type:id`, or "-" (`NO_SUBJECT`) to select the letters without a subject."""
 
     def validate(self, value: str) -> None:
         if value != NO_SUBJECT:
@@ -82,7 +87,7 @@ class LetterSubjectField(SubjectField):
 
 
 class FailureReasonField(ChoiceField):
-    """A failure reason, written as `reason_name()` returns it, or a key of `SOURCE_REASONS`."""
+    """A failure reason: a name from `REASONS`, such as "lease_expired", or the number of a reason without a name."""
 
     def __init__(self, **kwargs: Any) -> None:
         super().__init__({name: lazy(get_reason_title, str)(name) for name in REASONS}, **kwargs)
@@ -99,7 +104,10 @@ class FailureReasonField(ChoiceField):
 
 
 class SourceField(TextField):
-    """A key of `SOURCES`, `OTHER_SOURCES`, or a source name stored by another program."""
+    """The name of a source, such as "inbox" or a service, or "other" for every source that is not built in.
+
+    A built-in queue must be given by its short name ("inbox"), and not by its table ("wh_inbox").
+    """
 
     suggestions = (*SOURCES, OTHER_SOURCES)
 
@@ -114,7 +122,7 @@ class SourceField(TextField):
 
 
 class SingleSourceField(SourceField):
-    """Exactly one source, for figures that are counted by source."""
+    """The name of exactly one source. Unlike `SourceField`, it rejects "other", which stands for several sources."""
 
     def validate(self, value: str) -> None:
         super().validate(value)
@@ -123,7 +131,10 @@ class SingleSourceField(SourceField):
 
 
 def get_source_table(source: str) -> str | None:
-    """Return the stored value of a `source` parameter, or None unless it selects exactly one source."""
+    """Convert a `source` parameter to a value of `DeadLetter.source_table`, such as "inbox" to "wh_inbox".
+
+    Return None if the parameter is empty or "other", because neither selects exactly one source.
+    """
     if not source or source == OTHER_SOURCES:
         return None
     return SOURCES.get(source, source)
@@ -167,6 +178,7 @@ class LetterFilter(TimeRangeFilter):
     payload: str = term(TextField(label=_("Payload"), help_text=_("Text in the payload"), min_length=3))
     attribute: str = term(
         PatternField(
+            # Matches `payload.country=CH`, or `!payload.country` for the letters that lack the field.
             r"!(payload|arguments|header)[.\[][^=]+|(payload|arguments|header)[.\[=].+",
             label=_("Attribute"),
             help_text=_("Field of the payload, such as payload.country=CH"),
@@ -186,7 +198,7 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def reads_payloads(self) -> bool:
-        """True if the filter reads the stored payload of each letter that the other terms select."""
+        """True if the filter has a term that examines payloads: `payload`, `attribute` or `searchable`."""
         return bool(self.payload or self.attribute or self.searchable)
 
     @property
@@ -201,12 +213,12 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def reason_number(self) -> int | None:
-        """The stored value of `reason`."""
+        """The `reason` parameter as the number that `DeadLetter.failure_reason` stores, or None if it is not set."""
         return int(REASONS.get(self.reason, self.reason)) if self.reason else None
 
     @property
     def disposition_number(self) -> int | None:
-        """The stored value of `disposition`."""
+        """The `disposition` parameter as a number for `DeadLetter.operator_disposition`, or None if it is not set."""
         return DISPOSITIONS.get(self.disposition)
 
     @property
@@ -216,7 +228,7 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def source_table(self) -> str | None:
-        """The stored value of `source`, or None unless the filter selects exactly one source."""
+        """The `source` parameter as a value of `DeadLetter.source_table`, or None unless it is exactly one source."""
         return get_source_table(self.source)
 
     @property
@@ -226,7 +238,7 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def subject_pair(self) -> tuple[str, str] | None:
-        """The subject as `(type, id)`. Only the ID may contain colons."""
+        """The `subject` parameter as `(type, id)`, or None if it is empty or `NO_SUBJECT`."""
         subject_type, colon, subject_id = self.subject.partition(":")
         return (subject_type, subject_id) if colon else None
 

@@ -1,4 +1,7 @@
-"""Filters for the lists of queued messages and blocked streams."""
+"""Filters for the lists of queued messages and blocked streams.
+
+A stream is a sequence of messages that are processed in order, so a dead letter can block the messages after it.
+"""
 
 from dataclasses import dataclass
 from uuid import UUID
@@ -33,7 +36,7 @@ MESSAGE_STATES = {
 
 @dataclass(frozen=True, kw_only=True)
 class MessageFilter(ListFilter):
-    """Selects messages that are still in a queue. Each source has its own subclass."""
+    """Selects messages that are still in a queue. Each built-in queue has its own subclass."""
 
     after: NumberedCursor | None = None
     state: str = term(ChoiceField(MESSAGE_STATES, label=_("State")))

@@ -86,7 +86,12 @@ class StreamCursor:
 
 @dataclass(frozen=True, kw_only=True)
 class ItemCursor:
-    """Position among the items of a recovery run, ordered by the rank of their state, then position in the run."""
+    """Position in the list of a recovery run's letters, which is ordered by `rank`, then `position`.
+
+    Attributes:
+        position: The letter's position in the run.
+        rank: The sort order of the letter's state in a list that shows failures first. Otherwise 0.
+    """
 
     position: int
     rank: int = 0
@@ -113,7 +118,7 @@ class CursorPage(Generic[Row_co]):
         total: Number of matching rows on all pages, or None if they were not counted.
         is_capped: Counting stopped at a limit, so `total` is a lower bound.
         truncated: The query scanned only part of the table, so it may have missed matching rows.
-        scan_limit: Maximum number of rows that such a scan examines.
+        scan_limit: The maximum number of rows that the query scans, for telling the user why it was truncated.
         is_indexing: This is a search, and some rows have not been indexed yet.
     """
 

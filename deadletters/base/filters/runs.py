@@ -49,7 +49,11 @@ class ItemFilter(ListFilter):
 
 @dataclass(frozen=True, kw_only=True)
 class RunPageFilter(ItemFilter):
-    """Also selects a page of the letters with notes, for a run's review."""
+    """The parameters of a recovery run's page: those of `ItemFilter`, and `notes_page`.
+
+    Before an operator starts a run, the page lists the letters that have notes. `notes_page` is that list's page
+    number.
+    """
 
     notes_page: str = option(
         PatternField(r"[1-9][0-9]{0,6}", label=_("Page"), error_messages={"invalid": _("Enter a page number.")}),

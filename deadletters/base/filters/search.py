@@ -1,7 +1,8 @@
 """The search syntax for dead letters, such as `status:open type:"shop.Pay" card declined`.
 
-Each term of `LetterFilter` is a key, and words without a key are the search text (`q`). A value with spaces goes in
-double quotes, where a backslash escapes the next character.
+A search is a `LetterFilter` written as one line. Each `key:value` token sets the filter parameter of that name, and the
+words without a key become the search text (`q`). A value with spaces goes in double quotes, where a backslash escapes
+the next character.
 """
 
 import re
@@ -29,16 +30,20 @@ OFFERED_KEYS = {
     for name in SEARCH_FIELDS
     if name not in ("disposition", "cause", "fingerprint")
 }
-"""The key that the help and the suggestions show for each parameter. The other parameters still work."""
+"""Maps a filter parameter to the key that the help and the suggestions show. Parameters left out here still work."""
 
+# One token: an optional key and a quoted or bare value, such as `status:open`, `type:"a b"` or `declined`. A key may
+# start with "-" only so that negation gets its own error message.
 _TOKEN = re.compile(
     r"""\s*
     (?:(?P<key>-?[a-z_]{1,40}):(?!//))?  # The scheme of a URL is not a key.
     (?:"(?P<quoted>(?:[^"\\]|\\.)*)(?P<closing_quote>"?)|(?P<bare>\S*))""",
     re.DOTALL | re.VERBOSE,
 )
+# Text that may have been meant as `key:value`, such as `Typ=billing` or `status : open`.
 _MISTYPED_TERM = re.compile(r"""(?<![\w.:/-])(?P<key>[^\W\d][\w-]{1,39})\s?[:=]\s?(?P<value>"[^"]*"|[^\s":=/]\S*)""")
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
+# Without quotes, a value that starts with "//" would make `key://…` look like a URL.
 _NEEDS_QUOTES = re.compile(r"[\s\"\\]|^//")
 
 
@@ -69,12 +74,14 @@ def parse_search(search: str) -> LetterFilter:
 
 
 def format_search(params: Mapping[str, str]) -> str:
-    """Convert filter parameters, such as `LetterFilter.terms`, to a search.
+    """Convert filter parameters, such as `LetterFilter.terms`, to the text of the search box.
 
-    Invalid values are kept so that the user can correct them. Parameters that are not terms are omitted.
+    Invalid values are kept so that the user can correct them. Parameters without a search key, such as the page size,
+    are omitted.
     """
     tokens = [format_term(name, value) for name in SEARCH_FIELDS if (value := params.get(name, "").strip())]
     if text := params.get("q", "").strip():
+        # Quote the text if it would not parse back to itself, for example because it contains `status:open`.
         try:
             needs_quotes = parse_search(text).terms != {"q": text}
         except ValidationError:
@@ -110,7 +117,10 @@ def tokenize(search: str) -> Iterator[tuple[str, str]]:
 
 
 def suggest_correction(text: str) -> str:
-    """Correct a mistyped term in search text, such as `Typ=billing`. Return "" unless that gives a valid search."""
+    """Return the search with its first mistyped filter corrected, such as `type:billing` for `Typ=billing`.
+
+    Return "" if there is nothing to correct, or if the corrected search would be invalid.
+    """
     for match in _MISTYPED_TERM.finditer(text):
         if keys := get_close_matches(match["key"].lower(), KEYS, n=1, cutoff=0.75):
             corrected = f"{text[: match.start()]}{KEYS[keys[0]]}:{match['value']}{text[match.end() :]}"

@@ -1,6 +1,7 @@
-"""Scopes: the ways to select dead letters for a recovery run or a bulk action.
+"""Scopes, which say which dead letters a recovery run or a bulk action applies to.
 
-`as_json()` returns the value stored in `RecoveryRun.scope`, and `parse_scope()` reads it back.
+A scope is a list of IDs (`Letters`), a filter (`Matching`), or a group's letters to retry after a deploy
+(`BuildRetry`). Its `as_json()` returns the value stored in `RecoveryRun.scope`, and `parse_scope()` reads that back.
 """
 
 from collections.abc import Mapping, Sequence
@@ -48,7 +49,7 @@ class Letters:
 
 @dataclass(frozen=True, kw_only=True)
 class Matching:
-    """All letters that match a filter. Recovered letters are excluded unless the filter selects that status."""
+    """All letters that match a filter. Without a `status`, most actions skip recovered and unconfirmed letters."""
 
     filters: LetterFilter
 
@@ -63,10 +64,14 @@ class Matching:
 
 @dataclass(frozen=True, kw_only=True)
 class BuildRetry:
-    """The letters of a group that are eligible for one automatic retry on a newly deployed build.
+    """Selects the letters of a group that are eligible for one automatic retry on a newly deployed build.
 
-    `source` is that of the build's `Generation`. `max_age_days` is the setting `DEPLOY_RETRY_DAYS` at the time of the
-    deploy. The run stores it because the SQL functions, which check each letter again, cannot read settings.
+    Attributes:
+        group_id: The failure group.
+        build: The name of the new build.
+        source: The source that reported the build, or "" for a build of this project's own queue workers.
+        max_age_days: The setting `DEPLOY_RETRY_DAYS` at the time of the deploy. Older letters are not retried. The run
+            stores this value because the SQL functions that check each letter again cannot read settings.
     """
 
     group_id: UUID
@@ -111,7 +116,7 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
 
 
 def get_scope_fingerprint(data: Mapping[str, Any]) -> str:
-    """Return the fingerprint that a stored scope filters by, or "" if it has none."""
+    """Return the error fingerprint by which a stored scope (`RecoveryRun.scope`) filters, or "" if there is none."""
     match data:
         case {"filter": {"fingerprint": str(fingerprint)}}:
             return fingerprint

@@ -1,4 +1,4 @@
-"""Filters for the lists of subjects."""
+"""Filters for the lists of subjects: the orders, customers and other entities that letters affect."""
 
 import builtins
 from collections.abc import Mapping
@@ -17,7 +17,10 @@ SUBJECT_SORTS = {"letters": _("Most letters"), "last_seen": _("Last failure")}
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectFilter(ListFilter):
-    """Selects the subjects that have a letter in `status`, by type and ID prefix."""
+    """Selects the subjects, such as orders, that have at least one letter with the given `status`.
+
+    `type` narrows the list to one type of subject, and `q` searches by the start of the subject's ID.
+    """
 
     after: CountCursor | Cursor | None = None
     q: str = term(TextField(label=_("Search")))
@@ -35,7 +38,10 @@ class SubjectFilter(ListFilter):
 
 @dataclass(frozen=True, kw_only=True)
 class AffectedFilter(LetterFilter):
-    """Selects the subjects of matching letters. `unrecovered` leaves out those whose letters are all recovered."""
+    """Selects the subjects, such as orders, that are affected by the letters that match a `LetterFilter`.
+
+    If `unrecovered` is set, a subject is left out once all its matching letters are recovered.
+    """
 
     after: CountCursor | None = None  # type: ignore[assignment]
     run: str = term(IdField(label=_("Run")))
