@@ -44,8 +44,8 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
     is_provisional = existing is not None and row.site is None and not existing.aliases.exists()
 
     merges = source.aliases.filter(snapshot__isnull=False)
-    current = GroupFingerprint.objects.filter(group__in=[source, existing], version=VERSION)
-    if merges.exists() and current.count() < MAX_FINGERPRINTS:
+    current_fingerprints = GroupFingerprint.objects.filter(group__in=[source, existing], version=VERSION)
+    if merges.exists() and current_fingerprints.count() < MAX_FINGERPRINTS:
         # A user put these letters together, so they stay together, and the merge can still be undone.
         target = source
         _add_to_snapshots(merges, old_key, new_key)
@@ -97,7 +97,7 @@ def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *
     if is_provisional and existing.state == GroupState.NEW:  # Nobody has chosen this state, so it must not prevail.
         existing.state, existing.state_at = target.state, target.state_at
         existing.fixed_in_generation = target.fixed_in_generation
-        _check_for_regression(key)
+        _queue_regression_check(key)
     _copy_triage(existing, target)
     replace_group(existing, target)
 
@@ -127,14 +127,14 @@ def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
     regrouping.copy_alerts(source, target)
 
 
-def _check_for_regression(key: FingerprintKey) -> None:
+def _queue_regression_check(key: FingerprintKey) -> None:
     """Show the newest failure to the roll-up again, in two deltas that cancel out, now that it has another group."""
     fingerprint, version = key
     letters = DeadLetter.objects.filter(error_fingerprint=fingerprint, error_fingerprint_version=version).newest_first()
     fields = ("source_table", "recovery_status", "operator_disposition", "generation", "dead_lettered_at")
     for letter in letters.values(*fields)[:1]:
-        values: dict[str, object] = {**letter, "generation": letter["generation"][:200], "n": 0}
-        values["seen_at"] = values.pop("dead_lettered_at")
-        values["minute"] = letter["dead_lettered_at"].replace(second=0, microsecond=0)
+        delta: dict[str, object] = {**letter, "generation": letter["generation"][:200], "n": 0}
+        delta["seen_at"] = delta.pop("dead_lettered_at")
+        delta["minute"] = letter["dead_lettered_at"].replace(second=0, microsecond=0)
         for count in (1, -1):
-            GroupDelta.objects.create(fingerprint=fingerprint, version=version, occurrence_count=count, **values)
+            GroupDelta.objects.create(fingerprint=fingerprint, version=version, occurrence_count=count, **delta)

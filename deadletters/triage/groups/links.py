@@ -21,14 +21,19 @@ EXCERPT_LENGTHS = (sharing.EXCERPT_LENGTH, 2_400, 1_800, 1_200, 600, 300, 60)
 
 def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
     """Return the "source", first "build", "previous" build and "url" for each source that has a link."""
-    group, source_tables = row.group, [row.source] if row.source else row.all_sources.by_source
-    latest_types = {each.source: each.name for each in reversed(row.source_types)}
-    candidates = [
-        (source, links.get_templates(source, latest_types.get(source, group.message_type))) for source in source_tables
-    ]
+    group = row.group
+    source_tables = [row.source] if row.source else row.all_sources.by_source
+    latest_types = {group_type.source: group_type.name for group_type in reversed(row.source_types)}
+    linked_sources = []
+    for source in source_tables:
+        templates = links.get_templates(source, latest_types.get(source, group.message_type))
+        if "compare" in templates:
+            linked_sources.append((source, templates))
+
     comparisons = []
-    for source, templates in [candidate for candidate in candidates if "compare" in candidate[1]][:MAX_SOURCES]:
-        if not (first := _find_first_build(group, source)):
+    for source, templates in linked_sources[:MAX_SOURCES]:
+        first = _find_first_build(group, source)
+        if not first:
             continue
         earlier = Generation.objects.filter(
             source=first.source, service=first.service, first_seen_at__lt=first.first_seen_at
@@ -43,17 +48,19 @@ def _find_first_build(group: FailureGroup, source: str) -> Generation | None:
     """Return the build on which a source first failed in a group, or None if that is unknown."""
     fingerprints = group.fingerprints.values("fingerprint")
     hours = GroupHour.objects.filter(fingerprint__in=fingerprints, source_table=source, occurrence_count__gt=0)
-    hour = hours.aggregate(first=Min("hour"))["first"]
+    first_hour = hours.aggregate(first=Min("hour"))["first"]
     seen = sources.get_seen(source, [group.pk]).get(group.pk)
-    if not hour or not seen or seen.first < hour - timedelta(hours=1):  # The first counts have expired.
+    if not first_hour or not seen:
         return None
-    names = set(hours.filter(hour=hour).values_list("generation", flat=True))
+    if seen.first < first_hour - timedelta(hours=1):  # The hourly counts of the first failures have expired.
+        return None
+    names = set(hours.filter(hour=first_hour).values_list("generation", flat=True))
     builds = list(sources.get_builds(source).filter(build__in=names).order_by("first_seen_at"))
     if names != {build.build for build in builds}:
         return None
     # Several services can use one name. The project's workers report every deploy, and a connector may not.
-    namesakes = [build for build in builds if build.build == builds[0].build]
-    return min(namesakes, key=lambda build: (build.source != "", group.message_type not in build.types))
+    same_name_builds = [build for build in builds if build.build == builds[0].build]
+    return min(same_name_builds, key=lambda build: (build.source != "", group.message_type not in build.types))
 
 
 def get_issue_url(group: FailureGroup, letter: DeadLetter, group_url: str) -> str:

@@ -69,7 +69,7 @@ def merge_groups(
     if missing := group_ids - groups.keys():
         raise FailureGroup.DoesNotExist(str(missing.pop()))
     authorize_groups(user, permissions.TRIAGE, group_ids)
-    _authorize_decisions(user, groups.values())
+    _authorize_holds_and_mutes(user, groups.values())
     if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
         raise StaleChange
     # The fingerprints of retired versions stay with their groups, but have no letters.
@@ -138,13 +138,14 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     alias = GroupAlias.objects.get(pk=group_id)
     combined = FailureGroup.objects.select_for_update().get(pk=alias.group_id)
     authorize_groups(user, permissions.TRIAGE, [combined.pk])
-    _authorize_decisions(user, [combined])
+    _authorize_holds_and_mutes(user, [combined])
     if row_version not in (None, combined.row_version):
         raise StaleChange
     snapshot = alias.snapshot or {"fingerprints": []}
     all_keys = list(combined.fingerprints.values_list("fingerprint", "version"))
     keys = [key for key in all_keys if list(key) in snapshot["fingerprints"]]
-    if not 0 < len(keys) < len(all_keys):
+    both_get_a_fingerprint = 0 < len(keys) < len(all_keys)
+    if not both_get_a_fingerprint:
         message = _("These groups have the same fingerprint and cannot be separated.")
         raise ValidationError(message, code="not_separable")
 
@@ -160,11 +161,14 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     for changed_group in (group, combined):
         changed_group.last_seen_at = _find_last_seen(changed_group)
     group.operator_disposition, group.held_at = combined.operator_disposition, combined.held_at
-    if bool(group.held_at) != (group.state == GroupState.HELD):
-        group.state, group.state_at = GroupState.HELD if group.held_at else GroupState.ONGOING, timezone.now()
+    state_contradicts_hold = bool(group.held_at) != (group.state == GroupState.HELD)
+    if state_contradicts_hold:
+        group.state = GroupState.HELD if group.held_at else GroupState.ONGOING
+        group.state_at = timezone.now()
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
-    group.muted_until, group.held_with = combined.muted_until, []
+    group.muted_until = combined.muted_until
+    group.held_with = []
     group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may be from before an upgrade.
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group)
@@ -187,13 +191,14 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
     """Return the groups that `unmerge_group` can restore from `group`, as they were when merged. Do not save them."""
     aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
     snapshots: Any = aliases.values_list("snapshot", flat=True)
-    restored: Any = (
-        serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots
-    )
-    return [next(objects).object for objects in restored]
+    merged_groups = []
+    for snapshot in snapshots:
+        deserialized: Any = serializers.deserialize("json", snapshot["group"], ignorenonexistent=True)
+        merged_groups.append(next(deserialized).object)
+    return merged_groups
 
 
-def _authorize_decisions(user: Any, groups: Iterable[FailureGroup]) -> None:
+def _authorize_holds_and_mutes(user: Any, groups: Iterable[FailureGroup]) -> None:
     """Check that the user has all sources of the groups' holds and mutes, which regrouping spreads to other errors."""
     for group in groups:
         if group.is_held:

@@ -89,13 +89,14 @@ def refingerprint(limit: int = 50_000) -> int:
         return 0
     updated = 0
     skipped: set[UUID] = set()
-    # Samples come first, so that a group's URL stays with the error that its page has shown.
-    for pending in (outdated.filter(pk__in=FailureGroup.objects.values("sample_letter_id")), outdated):
+    samples = outdated.filter(pk__in=FailureGroup.objects.values("sample_letter_id"))
+    for pending in (samples, outdated):
         while updated + len(skipped) < limit and (letters := list(pending.exclude(pk__in=skipped)[:BATCH_SIZE])):
             moves: defaultdict[tuple[Any, str], list[DeadLetter]] = defaultdict(list)
             fingerprints = {}
             for letter, fingerprint in _compute_fingerprints(letters, deadline):
-                moves[(letter.error_fingerprint, letter.error_fingerprint_version), fingerprint.value].append(letter)
+                old_key = (letter.error_fingerprint, letter.error_fingerprint_version)
+                moves[old_key, fingerprint.value].append(letter)
                 fingerprints[fingerprint.value] = fingerprint
             for (old_key, value), batch in moves.items():
                 moved = _move_letters(batch, old_key, fingerprints[value])
@@ -126,11 +127,12 @@ def _store_errors(fingerprints: Mapping[DeadLetter, Fingerprint]) -> set[UUID]:
     """Save parsed errors, and apply the policies that waited. Return the letters that were locked or had changed."""
     letter_ids = {letter.pk for letter in fingerprints}
     locked = DeadLetter.objects.filter(pk__in=letter_ids).select_for_update(skip_locked=True)
-    texts = dict(locked.values_list("pk", "error_text"))
-    waiting = [row.dead_letter_id for row in fetch_all(_AWAITING_ERROR_SQL, [uuid_array(list(texts))])]
+    locked_texts = dict(locked.values_list("pk", "error_text"))
+    waiting = [row.dead_letter_id for row in fetch_all(_AWAITING_ERROR_SQL, [uuid_array(list(locked_texts))])]
     by_error: defaultdict[tuple[str, str], list[UUID]] = defaultdict(list)
     for letter, fingerprint in fingerprints.items():
-        if (letter.pk, letter.error_text) in texts.items():
+        is_locked_and_unchanged = (letter.pk, letter.error_text) in locked_texts.items()
+        if is_locked_and_unchanged:
             by_error[fingerprint.error_class, fingerprint.error_code].append(letter.pk)
     for (error_class, error_code), ids in by_error.items():
         DeadLetter.objects.filter(pk__in=ids).update(error_class=error_class, error_code=error_code)
@@ -195,7 +197,8 @@ def _regroup_letters(row: GroupFingerprint, deadline: float) -> None:
                 fingerprints[fingerprint.value] = fingerprint
         if not moves:
             select_revised().filter(pk=row.pk).update(is_revised=False)
-        if not sum(len(_move_letters(batch, row.pk, fingerprints[value])) for value, batch in moves.items()):
+        moved_count = sum(len(_move_letters(batch, row.pk, fingerprints[value])) for value, batch in moves.items())
+        if not moved_count:
             break
         sample = []
 
@@ -231,15 +234,18 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
     target = inheritance.inherit(source, old_key, new, letters[0]) if source else None
 
     # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
-    counts = {letter.pk: letter.occurrence_count for letter in letters}
+    counts_when_read = {letter.pk: letter.occurrence_count for letter in letters}
     old_value, old_version = old_key
     old_letters = DeadLetter.objects.filter(error_fingerprint=old_value, error_fingerprint_version=old_version)
-    locked = old_letters.filter(pk__in=counts).select_for_update(skip_locked=True)
-    letter_ids = [pk for pk, count in locked.values_list("pk", "occurrence_count") if count == counts[pk]]
+    locked = old_letters.filter(pk__in=counts_when_read).select_for_update(skip_locked=True)
+    letter_ids = [pk for pk, count in locked.values_list("pk", "occurrence_count") if count == counts_when_read[pk]]
     moved = DeadLetter.objects.filter(pk__in=letter_ids)
-    values = {"error_fingerprint": new.value, "error_fingerprint_version": new.version}
-    moved.update(**values, fingerprint_checked_at=Now())
-    Occurrence.objects.filter(dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")).update(**values)
+    new_fields = {"error_fingerprint": new.value, "error_fingerprint_version": new.version}
+    moved.update(**new_fields, fingerprint_checked_at=Now())
+    latest_occurrences = Occurrence.objects.filter(
+        dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")
+    )
+    latest_occurrences.update(**new_fields)
 
     if source and target:
         _copy_source_history(letters, old_key, new)
@@ -294,7 +300,9 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
     group = inheritance.lock_group((new.value, new.version))
     if not group or not unchecked.exists():
         return
-    if (old_key := _find_upgraded(new)) and (source := inheritance.lock_group(old_key)):
+    old_key = _find_upgraded(new)
+    source = inheritance.lock_group(old_key) if old_key else None
+    if old_key and source:
         was_held = group.is_held
         group = inheritance.inherit(source, old_key, new, letter)
         _copy_source_history([letter], old_key, new)

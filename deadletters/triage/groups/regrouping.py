@@ -44,7 +44,8 @@ def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
         target.muted_sources = combine_sources(previous.muted_sources, already_muted)
     if previous.held_at:
         target.held_with = []  # Only releasing `target` itself ends the combined hold.
-        target.held_sources = combine_sources(previous.held_sources, target.held_sources if target.held_at else [])
+        already_held = target.held_sources if target.held_at else []
+        target.held_sources = combine_sources(previous.held_sources, already_held)
     target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
     if previous.held_at and not target.held_at:
         # The hold starts now, so that earlier releases of the target's letters do not override it.
@@ -57,16 +58,17 @@ def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
     """Copy the active legal holds on `previous`, and on the groups merged into it, to `target`."""
     active = LegalHold.objects.filter(lifted_at=None)
     holds = active.filter(Q(group_id=previous.pk) | Q(group_id__in=previous.aliases.values("alias")))
-    for values in holds.values("reason", "placed_by", "placed_at"):
-        if not active.filter(group_id=target.pk, **values).exists():
-            LegalHold.objects.create(group_id=target.pk, **values)
+    for hold in holds.values("reason", "placed_by", "placed_at"):
+        if not active.filter(group_id=target.pk, **hold).exists():
+            LegalHold.objects.create(group_id=target.pk, **hold)
 
 
 def copy_alerts(previous: FailureGroup, target: FailureGroup) -> None:
     """Keep `target`, which gets letters from `previous`, from repeating what was announced about them."""
     alerts = list(Alert.objects.filter(key__contains=str(previous.pk)))
     for alert in alerts:
-        alert.pk, alert.key = None, alert.key.replace(str(previous.pk), str(target.pk))
+        alert.pk = None
+        alert.key = alert.key.replace(str(previous.pk), str(target.pk))
     Alert.objects.bulk_create(alerts, ignore_conflicts=True)
 
 

@@ -102,7 +102,8 @@ def cleanup() -> None:
     """Delete expired trend data, replace the samples that purges missed, and mark older new groups as ongoing."""
     sample = DeadLetter.objects.filter(pk=OuterRef("sample_letter_id"))
     outdated = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False).values_list("pk", flat=True)
-    replace_samples([*outdated[:DELTA_BATCH_SIZE], *GroupAlias.objects.values_list("group", flat=True).distinct()])
+    merge_targets = GroupAlias.objects.values_list("group", flat=True).distinct()
+    replace_samples([*outdated[:DELTA_BATCH_SIZE], *merge_targets])
     for model in (GroupHour, HourlyTotal):
         model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
     for by_minute in (GroupMinute, MinuteTotal):

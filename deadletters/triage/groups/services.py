@@ -65,7 +65,7 @@ def change_group(
     if open_count is not None and cleaned.get("state") == GroupState.RESOLVED and count_open(group) > open_count:
         raise StaleChange
     sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
-    cleaned = {**cleaned, **_extend_decisions(user, group, cleaned)}
+    cleaned = {**cleaned, **_extend_hold_and_mute(user, group, cleaned)}
     changed = ChangeSet.compare(group, cleaned)
     if not changed:
         return changed
@@ -87,10 +87,11 @@ def change_group(
 
 
 def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGroup:
-    if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
+    changes_hold = "operator_disposition" in changes
+    if changes_hold and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
         regrouping.lock_grouping()  # More than one group may be locked.
     # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
-    return FailureGroup.objects.select_for_update(no_key="operator_disposition" not in changes).get(pk=group_id)
+    return FailureGroup.objects.select_for_update(no_key=not changes_hold).get(pk=group_id)
 
 
 def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
@@ -113,14 +114,15 @@ def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, An
     disposition = changed.after.get("operator_disposition")
     if disposition is not None:
         values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
-        values["held_sources"], values["held_with"] = sources, []
+        values["held_sources"] = sources
+        values["held_with"] = []
     elif "held_sources" in changed.after:
         values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
         values["held_with"] = []
     return values
 
 
-def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
+def _extend_hold_and_mute(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
     """Return the sources of each hold or mute that `values` repeats, with the user's sources added."""
     sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
     extended = {}

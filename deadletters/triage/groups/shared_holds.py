@@ -36,11 +36,16 @@ def select_followers(group: FailureGroup) -> QuerySet[FailureGroup]:
 
 def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> None:
     """Hold a locked group until `holder` is released. A hold of its own only gains the sources, and does not end."""
-    sources = combine_sources(holder.held_sources, group.held_sources if group.is_held else [])
-    if not group.is_held or group.held_with:
-        group.held_with = sorted({*group.held_with, *(holder.held_with or [holder.pk])} - {group.pk})
+    already_held = group.held_sources if group.is_held else []
+    sources = combine_sources(holder.held_sources, already_held)
+    has_own_hold = group.is_held and not group.held_with
+    if not has_own_hold:
+        leader_ids = holder.held_with or [holder.pk]
+        group.held_with = sorted({*group.held_with, *leader_ids} - {group.pk})
     if not group.is_held or sources != group.held_sources:
-        group.state, group.held_at, group.held_sources = GroupState.HELD, database_now(), sources
+        group.state = GroupState.HELD
+        group.held_at = database_now()
+        group.held_sources = sources
         _set_disposition(group, Disposition.HOLD_INDEFINITELY, actor)
     group.save()
 
@@ -67,8 +72,10 @@ def update_followers(group: FailureGroup, actor: log.Actor) -> None:
 
 
 def _set_disposition(group: FailureGroup, disposition: Disposition, actor: log.Actor) -> None:
-    before, after = ({"operator_disposition": int(value)} for value in (group.operator_disposition, disposition))
-    group.operator_disposition, group.state_at = disposition, database_now()
+    before = {"operator_disposition": int(group.operator_disposition)}
+    after = {"operator_disposition": int(disposition)}
+    group.operator_disposition = disposition
+    group.state_at = database_now()
     regrouping.save_regrouped(group)
     after |= apply.enqueue_group_update(group.pk).as_json()
     reason = "Follows the hold of another group that fails in the same function."

@@ -24,7 +24,10 @@ class LetterCounts:
 
     @property
     def by_status(self) -> dict[int, int]:
-        return dict(sum(map(Counter, self.by_source.values()), Counter[int]()))
+        totals = Counter[int]()
+        for source_counts in self.by_source.values():
+            totals += Counter(source_counts)
+        return dict(totals)
 
     @property
     def sources(self) -> list[str] | None:
@@ -105,7 +108,8 @@ def get_history(
 
     They are by hour from `since`, and by minute from `minutes_since`. Minutes are stored only for 25 hours.
     """
-    hours, minutes, in_group = "deadletters_hourly_totals", "deadletters_minute_totals", "true"
+    hours, minutes = "deadletters_hourly_totals", "deadletters_minute_totals"
+    in_group = "true"
     if group_id:
         hours, minutes = "deadletters_group_hours", "deadletters_group_minutes"
         fingerprints = "FROM deadletters_group_fingerprints WHERE group_id = %(group_id)s"

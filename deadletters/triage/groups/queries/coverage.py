@@ -50,10 +50,10 @@ def get_coverage(letter_ids: Iterable[UUID]) -> Coverage:
     for row in rows:
         if row.policy_id:
             tasks[row.policy_id, row.policy_name, row.policy_source].append(row.task)
-    return Coverage(
-        policies=[
-            CoveringPolicy(policy_id, name, [source] if source else None, list(dict.fromkeys(names)))
-            for (policy_id, name, source), names in tasks.items()
-        ],
-        uncovered=next((UncoveredTask(row.source, row.task) for row in rows if not row.policy_id), None),
-    )
+    policies = []
+    for (policy_id, name, source), task_names in tasks.items():
+        sources = [source] if source else None
+        distinct_names = list(dict.fromkeys(task_names))
+        policies.append(CoveringPolicy(policy_id, name, sources, distinct_names))
+    uncovered_tasks = (UncoveredTask(row.source, row.task) for row in rows if not row.policy_id)
+    return Coverage(policies=policies, uncovered=next(uncovered_tasks, None))

@@ -22,7 +22,12 @@ def find_example(query: QueryDict, allowed: AllowedSources) -> DeadLetter | None
         return None
     querysets = [letters.filter(allowed.as_filter()) for letters in listing.get_querysets(filters, timezone.now())]
     letters = listing.fetch(querysets, None, 1)
-    name = letters[0].message_type if letters else ""
-    # The form would reveal a masked name, and an empty name or a * would match other types.
-    is_usable = name and "*" not in name and name == mask_text(name).strip()
-    return letters[0] if is_usable and get_filter_value(letters[0].source_table) else None
+    if not letters:
+        return None
+    letter = letters[0]
+    name = letter.message_type
+    if not name or "*" in name:  # In the form, an empty name or a * would match other types too.
+        return None
+    if name != mask_text(name).strip():  # The form would reveal a masked name.
+        return None
+    return letter if get_filter_value(letter.source_table) else None

@@ -98,7 +98,7 @@ class GroupRow:
 
     @property
     def is_all_recovered(self) -> bool:
-        return 0 < self.total == self.by_status.get(RecoveryStatus.RECOVERED)
+        return self.total > 0 and self.total == self.by_status.get(RecoveryStatus.RECOVERED)
 
     @property
     def is_failed_again_capped(self) -> bool:
@@ -131,12 +131,10 @@ def build_rows(
     runs = sources.get_runs(source).filter(started | scheduled, group_id__in=group_ids)
     if source:
         seen = sources.get_seen(source, group_ids)
-        changes = (
-            sources.get_changes(source, previous_visit, limit=len(groups), group_ids=group_ids)
-            if previous_visit
-            else ()
-        )
-        unread = {group_id for changed in changes for group_id in changed}
+        unread: set[UUID] = set()
+        if previous_visit:
+            changes = sources.get_changes(source, previous_visit, limit=len(groups), group_ids=group_ids)
+            unread = {*changes.new, *changes.regressed}
     else:
         seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
         unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
@@ -151,11 +149,12 @@ def build_rows(
             by_hour[hour] += failures
         all_sources = letter_counts[group.pk]
         first_seen_at, last_seen_at = seen.get(group.pk, (None, None))
+        type_names = list(dict.fromkeys(group_type.name for group_type in types[group.pk]))
         rows.append(
             GroupRow(
                 group=group,
                 note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
-                types=list(dict.fromkeys(each.name for each in types[group.pk])) or [group.message_type],
+                types=type_names or [group.message_type],
                 source_types=types[group.pk],
                 by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
                 source=source,
@@ -176,4 +175,10 @@ def add_shares(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -
     """Return the rows with their `share`, or without it if that takes too long."""
     group_ids = [row.group.pk for row in rows]
     shares = load_section("shares", lambda: count_shares(group_ids, source=source, now=now)).value or {}
-    return [replace(row, share=shares[row.group.pk][0]) if shares.get(row.group.pk) else row for row in rows]
+    rows_with_shares = []
+    for row in rows:
+        if group_shares := shares.get(row.group.pk):
+            rows_with_shares.append(replace(row, share=group_shares[0]))
+        else:
+            rows_with_shares.append(row)
+    return rows_with_shares

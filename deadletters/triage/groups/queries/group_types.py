@@ -81,6 +81,7 @@ def has_any(letters: QuerySet[Any]) -> Q:
 
 def has_type(name: str, source: str | None) -> Q:
     """Return the condition that a group has a letter of a type. A group without letters keeps its sample's type."""
+    key = name[:TYPE_PREFIX]
     # A range, because the planner drops a column from the ordering if it is compared for equality.
-    letters = select_letters(source).filter(type_key__range=(name[:TYPE_PREFIX],) * 2, message_type=name)
+    letters = select_letters(source).filter(type_key__range=(key, key), message_type=name)
     return has_any(letters) | Q(letters=0, message_type=name)

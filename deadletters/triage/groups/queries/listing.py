@@ -183,17 +183,21 @@ def rank_in_source(
     """
     column = _TIME_SORTS.get(sort)
     join = "" if column else _SUM_BY_GROUP.format(amounts=_SOURCE_AMOUNTS[sort])
+    after_rank: datetime | int | None = None
+    if after:
+        after_rank = after.at if isinstance(after, Cursor) else after.count
     params: dict[str, Any] = {
         "source": source,
         "group_ids": group_ids,
         "since": _get_rate_start(now),
-        "after_rank": after.at if isinstance(after, Cursor) else after and after.count,
-        "after_id": after and after.id,
+        "after_rank": after_rank,
+        "after_id": after.id if after else None,
         "limit": limit,
     }
     rows = fetch_all(_RANK_IN_SOURCE.format(rank=column or "coalesce(n, 0)", join=join), params)
     cursors = [Cursor(at=rank, id=pk) if column else CountCursor(count=rank, id=pk) for pk, rank, _total in rows]
-    return cursors, rows[0].total if rows else 0
+    total = rows[0].total if rows else 0
+    return cursors, total
 
 
 def _get_rate_start(now: datetime) -> datetime:
@@ -204,13 +208,13 @@ def get_suggestions() -> Mapping[str, Sequence[str]]:
     """Return the message "types" and "owners" of recent groups, except those that contain a secret."""
     newest = FailureGroup.objects.order_by("-last_seen_at")
     rows = newest.values_list("message_type", "owner", named=True)[:SUGGESTION_SAMPLE_SIZE]
-    values: dict[str, set[str | None]] = {
+    names_by_key: dict[str, set[str | None]] = {
         "types": {row.message_type for row in rows},
         "owners": {row.owner for row in rows},
     }
     return {
         key: sorted(name for name in names if name and mask_text(name) == name)[:MAX_SUGGESTIONS]
-        for key, names in values.items()
+        for key, names in names_by_key.items()
     }
 
 
@@ -221,7 +225,8 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     elif filters.state:
         groups = groups.filter(state=filters.state)
     if filters.owner:
-        groups = groups.filter(Q(owner=None) | Q(owner="") if filters.is_unassigned else Q(owner=filters.owner))
+        matches_owner = Q(owner=None) | Q(owner="") if filters.is_unassigned else Q(owner=filters.owner)
+        groups = groups.filter(matches_owner)
     if filters.type:
         groups = groups.filter(group_types.has_type(filters.type, filters.source_table))
     if term := search.fold(filters.q):

@@ -121,14 +121,17 @@ def get_page(filters: GroupFilter) -> TypePage:
     if filters.source:
         records = fetch_all(_COUNT_IN_SOURCE, [filters.source_table, SCAN_LIMIT, MAX_TYPES + 1])
         types = [TypeRow(**as_dict(record, without="scanned"), source=filters.source) for record in records]
-        type_limit, is_sampled = MAX_TYPES, bool(records) and records[0].scanned >= SCAN_LIMIT
+        type_limit = MAX_TYPES
+        is_sampled = bool(records) and records[0].scanned >= SCAN_LIMIT
         rows, is_late = _search(types[:type_limit], filters.q)
     else:
         types = [TypeRow(name=name, last_seen=last) for name, last in fetch_all(_LIST_TYPES, [MAX_TYPES + 1])]
-        type_limit, is_sampled = MAX_TYPES if filters.sort == "last_seen" else MAX_RANKED_TYPES, False
+        type_limit = MAX_TYPES if filters.sort == "last_seen" else MAX_RANKED_TYPES
+        is_sampled = False
         rows, is_late = _search(types[:type_limit], filters.q)
-        # The order by time does not depend on the counts, so only one page needs to be counted.
-        rows = _add_counts(_select_page(rows, filters) if filters.sort == "last_seen" else rows)
+        if filters.sort == "last_seen":  # This order does not depend on the counts, so only one page is counted.
+            rows = _select_page(rows, filters)
+        rows = _add_counts(rows)
 
     rows = _select_page(rows, filters)
     cursor: Cursor | CountCursor | None = None
@@ -157,7 +160,8 @@ def _add_counts(rows: Iterable[TypeRow]) -> list[TypeRow]:
 def _select_page(rows: Iterable[TypeRow], filters: GroupFilter) -> list[TypeRow]:
     """Return the rows after the cursor in order: one page, plus one row if there are more."""
     if after := filters.after:
-        position = (after.at if isinstance(after, Cursor) else after.count, after.id)
+        rank = after.at if isinstance(after, Cursor) else after.count
+        position = (rank, after.id)
         rows = (row for row in rows if row.get_position(filters.sort) < position)
     return sorted(rows, key=lambda row: row.get_position(filters.sort), reverse=True)[: filters.size + 1]
 
@@ -169,7 +173,8 @@ def _search(rows: Iterable[TypeRow], term: str) -> tuple[list[TypeRow], bool]:
     """
     if not term:
         return list(rows), False
-    deadline, term = time.monotonic() + SEARCH_SECONDS, fold(term)
+    deadline = time.monotonic() + SEARCH_SECONDS
+    term = fold(term)
     matches: list[TypeRow] = []
     for row in rows:
         if time.monotonic() > deadline:

@@ -38,7 +38,7 @@ def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> lis
     by_reason = defaultdict(list)
     for wait in waits:
         by_reason[wait.decision, wait.kind, wait.sentence, wait.run_id].append(wait)
-    steps = [NextStep(alike) for alike in by_reason.values()]
+    steps = [NextStep(same_reason) for same_reason in by_reason.values()]
     return sorted(
         steps, key=lambda step: (not step.newest.needs_attention, not step.newest.is_automatic, -step.letters)
     )

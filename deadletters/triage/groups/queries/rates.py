@@ -70,26 +70,31 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         (letter.dead_lettered_at, letter.source_table, letter.perspective_name or letter.message_type)
         for letter in letters
     ]
-    seen = [(each.last_seen_at, each.source, each.name) for each in row.source_types if each.source != PERSPECTIVES]
+    seen = [
+        (group_type.last_seen_at, group_type.source, group_type.name)
+        for group_type in row.source_types
+        if group_type.source != PERSPECTIVES
+    ]
     seen += [(at, source, task) for at, source, task in sample if source == PERSPECTIVES]
     last_seen = {(source, task): at for at, source, task in sorted(seen)}
-    keys = sorted(last_seen, key=last_seen.__getitem__, reverse=True)[:MAX_TASKS]
+    keys = sorted(last_seen, key=lambda key: last_seen[key], reverse=True)[:MAX_TASKS]
     if not keys:
         return GroupRates([], 0)
     # The group's own time includes purged letters, and those of the letters include failures that await the roll-up.
-    failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
+    last_failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
 
-    current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
-    hours = [current - timedelta(hours=age) for age in range(task_counts.RETENTION // timedelta(hours=1))]
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    retained_hours = task_counts.RETENTION // timedelta(hours=1)
+    hours = [current_hour - timedelta(hours=age) for age in range(retained_hours)]
     hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
-    without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
+    sources_without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
     counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in keys})
     counts = counts.exclude(source=OUTBOX)  # It is counted by destination.
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
-    capped = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
-    later = Case(
-        When(began_at__gt=failed_at, then="succeeded"),
-        When(failure_reported_at__gte=failed_at, then="succeeded_since_failure"),
+    capped_sources = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
+    later_successes = Case(
+        When(began_at__gt=last_failed_at, then="succeeded"),
+        When(failure_reported_at__gte=last_failed_at, then="succeeded_since_failure"),
     )
     calls = F("succeeded") + F("failed") + F("logged_error")
     first_failed_at = row.first_seen_at or start
@@ -108,22 +113,28 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
             incident_calls=Sum(calls, filter=in_incident, default=0),
             incident_failures=Sum("failed", filter=in_incident, default=0),
             logged_errors=Sum("logged_error"),
-            later_successes=Sum(later, default=0),
-            is_partial=Q(source__in=without_counts) | Q(source__in=capped),
+            later_successes=Sum(later_successes, default=0),
+            is_partial=Q(source__in=sources_without_counts) | Q(source__in=capped_sources),
         )
     )
-    rates = {(values["source"], values["task"]): TaskRate(**values) for values in totals}
-    shown, reported_until = [], now - REPORT_DELAY
+    rates = {(total["source"], total["task"]): TaskRate(**total) for total in totals}
+
+    shown = []
+    reported_until = now - REPORT_DELAY
     for key in keys:
-        # Counts without a failure that is known to be in their period are behind, or come from other workers.
-        if (rate := rates.get(key)) and rate.calls and (rate.failures or last_seen[key] < rate.since):
-            known = sum(rate.since <= at < reported_until and (source, task) == key for at, source, task in sample)
-            if len(last_seen) == 1:  # The group's trend is then the task's, and reaches beyond the sample.
-                trend = zip(hours, reversed(row.hours), strict=False)
-                unreported = sum(at >= reported_until for at, _source, _task in sample)
-                known = max(known, sum(failures for hour, failures in trend if hour >= rate.since) - unreported)
-            shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known))
-    return GroupRates(shown, len(last_seen) - len(shown))
+        rate = rates.get(key)
+        if not rate or not rate.calls:
+            continue
+        if not rate.failures and last_seen[key] >= rate.since:
+            continue
+        known_failures = sum(rate.since <= at < reported_until and (source, task) == key for at, source, task in sample)
+        if len(last_seen) == 1:
+            trend = zip(hours, reversed(row.hours), strict=False)
+            unreported = sum(at >= reported_until for at, _source, _task in sample)
+            in_trend = sum(failures for hour, failures in trend if hour >= rate.since)
+            known_failures = max(known_failures, in_trend - unreported)
+        shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known_failures))
+    return GroupRates(shown, other_tasks=len(last_seen) - len(shown))
 
 
 def _format_percent(failures: int, calls: int) -> str:

@@ -57,8 +57,8 @@ def get_changes(source: str, since: datetime, *, limit: int, group_ids: list[UUI
     """Return up to `limit` groups that are new to a source or have regressed in it after `since`."""
     rows = fetch_all(_APPEARED, {"source": source, "since": since, "limit": limit, "group_ids": group_ids})
     return Changes(
-        new=[group_id for group_id, is_new, _ in rows if is_new],
-        regressed=[group_id for group_id, _, is_regressed in rows if is_regressed],
+        new=[row.group_id for row in rows if row.is_new],
+        regressed=[row.group_id for row in rows if row.is_regressed],
     )
 
 

@@ -77,7 +77,8 @@ def choose_span(history: Sequence[counts.FailureCount], now: datetime) -> Span:
         times = [at for at in times if at >= day.start]
     if not times:
         return LAST_DAY
-    since = max((later for earlier, later in pairwise(times) if later - earlier > QUIET_DAY), default=times[0])
+    after_quiet_days = (later for earlier, later in pairwise(times) if later - earlier > QUIET_DAY)
+    since = max(after_quiet_days, default=times[0])
     return next((span for span in SPANS if span.axis(now).start <= since), SPANS[-1])
 
 
@@ -85,11 +86,14 @@ def _has_separate_failures(history: Sequence[counts.FailureCount], axis: Axis) -
     """Return True if the bars have several peaks, or one that stands out from steady failures."""
     bars = [0] * axis.steps
     for count in history:
-        if 0 <= (index := axis.offset(count.at) // axis.step) < axis.steps:
+        index = axis.offset(count.at) // axis.step
+        if 0 <= index < axis.steps:
             bars[index] += count.failures
-    usual = median(bars)
-    peaks = sum(is_peak for is_peak, _bars in groupby(bar > 2 * usual for bar in bars))
-    return peaks >= (1 if usual else 2)
+    usual_height = median(bars)
+    high_flags = [bar > 2 * usual_height for bar in bars]
+    peaks = [is_high for is_high, _adjacent_bars in groupby(high_flags)].count(True)
+    required_peaks = 1 if usual_height else 2
+    return peaks >= required_peaks
 
 
 def get_group_trend(group: FailureGroup, span_name: str, *, now: datetime, source: str | None = None) -> Trend:
@@ -129,9 +133,9 @@ def _build_chart(
     in_project = Exists(builds.filter(source="", build=OuterRef("build")))
     named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))
     deploys = named_builds.filter(deployed_at__gte=axis.start).order_by("-deployed_at", "-first_seen_at")[:MAX_MARKS]
-    marks = [
-        Mark(at=deploy.deployed_at, label=f"{deploy.build} ({deploy.source})" if deploy.source else deploy.build)
-        for deploy in deploys
-        if deploy.deployed_at
-    ]
+    marks = []
+    for deploy in deploys:
+        if deploy.deployed_at:
+            label = f"{deploy.build} ({deploy.source})" if deploy.source else deploy.build
+            marks.append(Mark(at=deploy.deployed_at, label=label))
     return build_bar_chart(buckets, axis, height=height, marks=marks)
