@@ -95,21 +95,22 @@ class Selection:
 
     def sign(self) -> str:
         """Return a token. It grants nothing, because `apply` checks the permission."""
-        gaps = {
-            queue: [second - first for first, second in pairwise([0, *each])] for queue, each in self.positions.items()
-        }
-        return signing.dumps(asdict(replace(self, positions={})) | {"positions": gaps}, salt=_SALT, compress=True)
+        gaps = {}
+        for queue, positions in self.positions.items():
+            gaps[queue] = [second - first for first, second in pairwise([0, *positions])]
+        fields = asdict(replace(self, positions={}))
+        fields["positions"] = gaps
+        return signing.dumps(fields, salt=_SALT, compress=True)
 
     @classmethod
     def unsign(cls, token: str) -> Self:
         """Read a token. Raises ValidationError if it is invalid or too old."""
         try:
-            values = signing.loads(token, salt=_SALT, max_age=TOKEN_LIFETIME)
+            fields = signing.loads(token, salt=_SALT, max_age=TOKEN_LIFETIME)
         except signing.BadSignature as error:
             raise ValidationError(_("The selection has expired. Select the messages again."), code="expired") from error
-        return cls(
-            **values | {"positions": {queue: list(accumulate(gaps)) for queue, gaps in values["positions"].items()}}
-        )
+        fields["positions"] = {queue: list(accumulate(gaps)) for queue, gaps in fields["positions"].items()}
+        return cls(**fields)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -153,10 +154,10 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
     )
     allowed = get_allowed_sources(user, PERMISSIONS[action])
     lanes = {row.lane for row in matching}
-    covered = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
-    if not covered:
+    permitted_lanes = {lane for lane in lanes if allowed.covers(get_affected_sources(source, lane or None))}
+    if not permitted_lanes:
         _authorize(user, action, source, lanes)
-    rows = [row for row in matching[:MAX_MESSAGES] if row.lane in covered]
+    rows = [row for row in matching[:MAX_MESSAGES] if row.lane in permitted_lanes]
 
     positions = defaultdict(list)
     for row in rows:
@@ -173,7 +174,7 @@ def prepare(*, source: str, action: str, scope: MessageFilter | Collection[UUID]
         positions=dict(positions),
         stopped_ids=stopped_ids if action == RUN_NOW else [],
     )
-    unpaused = pauses.exclude_paused(source, covered, now)
+    unpaused = pauses.exclude_paused(source, permitted_lanes, now)
     return Preview(
         selection=selection,
         description=_describe(scope),
@@ -222,30 +223,35 @@ def apply(selection: Selection, *, user: Any, reason: str = "") -> Selection:
     if not selection.positions:
         return selection
     queue_name, positions = next(iter(selection.positions.items()))
-    queue, selected_at = Queue.named(queue_name), datetime.fromisoformat(selection.selected_at)
-    rows, size = _load_batch(queue, positions[:BATCH_ROWS], selected_at)
+    queue = Queue.named(queue_name)
+    selected_at = datetime.fromisoformat(selection.selected_at)
+    rows, batch_size = _load_batch(queue, positions[:BATCH_ROWS], selected_at)
     actor = _authorize(user, action, source, {row.lane for row in rows})
     if not selection.done:
         request = {"action": action, "source": source, "messages": selection.total, "scope": selection.description}
         log.record(actor=actor, action="bulk_messages", after=request, reason=reason)
 
     if action == DEAD_LETTER:
-        counted = _dead_letter(selection, queue, rows, set(positions[:size]), user=user, actor=actor, reason=reason)
+        updated = _dead_letter(
+            selection, queue, rows, set(positions[:batch_size]), user=user, actor=actor, reason=reason
+        )
     else:
-        counted = _run_now(selection, rows, actor, reason)
+        updated = _run_now(selection, rows, actor, reason)
 
-    remaining = {**selection.positions, queue_name: positions[size:]}
+    remaining = {**selection.positions, queue_name: positions[batch_size:]}
+    accounted_for = updated.done - selection.done
     return replace(
-        counted,
-        positions={name: each for name, each in remaining.items() if each},
-        gone=selection.gone + size - (counted.done - selection.done),
-        busy_streams=counted.busy_streams if remaining[queue_name] else [],
+        updated,
+        positions={name: queue_positions for name, queue_positions in remaining.items() if queue_positions},
+        gone=selection.gone + batch_size - accounted_for,
+        busy_streams=updated.busy_streams if remaining[queue_name] else [],
     )
 
 
 def _lock_messages(selection: Selection, rows: Sequence[Row]) -> tuple[set[UUID], list[Row]]:
     """Lock the messages that no worker has claimed. Return their IDs, and the other rows that are still queued."""
-    source, busy_streams = selection.source, set(selection.busy_streams)
+    source = selection.source
+    busy_streams = set(selection.busy_streams)
     Store().lock([row.dead_letter_id for row in rows if row.dead_letter_id])
     locked = controls.lock_unclaimed(source, [row.pk for row in rows if str(row.stream_id) not in busy_streams])
     others = get_queued(source).filter(pk__in=[row.pk for row in rows if row.pk not in locked])
@@ -342,8 +348,8 @@ def _lock_new_letters(queue: Queue, positions: Collection[int], selected_at: dat
         source_row__position__in=list(positions),
     )
     letter_ids = list(letters.locked().values_list("pk", flat=True))
-    is_wanted = _is_decided_since(selected_at) | Q(operator_disposition=Disposition.RETRY_NOW)
-    return list(DeadLetter.objects.filter(pk__in=letter_ids).exclude(is_wanted).values_list("pk", flat=True))
+    is_exempt = _is_decided_since(selected_at) | Q(operator_disposition=Disposition.RETRY_NOW)
+    return list(DeadLetter.objects.filter(pk__in=letter_ids).exclude(is_exempt).values_list("pk", flat=True))
 
 
 def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]:
@@ -351,8 +357,9 @@ def _find_new_stops(selection: Selection, locked: Collection[UUID]) -> set[UUID]
     messages = get_queued(selection.source).filter(pk__in=locked, scheduled_for__gte=STOPPED_UNTIL)
     stopped = set(messages.values_list("pk", flat=True))
     confirmed = stopped.intersection(map(UUID, selection.stopped_ids))
-    repeats = OperatorAction.objects.filter(action="stop", message_id__in=confirmed, at__gt=selection.selected_at)
-    return (stopped - confirmed).union(filter(None, repeats.values_list("message_id", flat=True)))
+    new_stops = OperatorAction.objects.filter(action="stop", message_id__in=confirmed, at__gt=selection.selected_at)
+    stopped_again = filter(None, new_stops.values_list("message_id", flat=True))
+    return (stopped - confirmed).union(stopped_again)
 
 
 def _authorize(user: Any, action: str, source: str, lanes: Collection[str | None]) -> Actor:

@@ -56,7 +56,9 @@ def get_affected_sources(source: str, destination: str | None) -> list[str] | No
         return [source]
     if destination.startswith(CONNECTOR_PREFIX):
         return [destination.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX)]
-    return None if not destination or destination.startswith(tuple(RESERVED_PREFIXES)) else [source]
+    if not destination or destination.startswith(tuple(RESERVED_PREFIXES)):
+        return None
+    return [source]
 
 
 @transaction.atomic
@@ -143,8 +145,8 @@ def resume_scope(*, source: str, value: str = "", user: Any, reason: str = "", f
         PermissionDenied: The user lacks the triage permission.
     """
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
-    values = [value.strip(), _get_lane(source, value)]
-    in_scope = get_active(controls.database_now()).filter(source=source, value__in=values)
+    names = [value.strip(), _get_lane(source, value)]
+    in_scope = get_active(controls.database_now()).filter(source=source, value__in=names)
     is_changed = False
     kept = []
     for source_pause in in_scope.order_by("pk").select_for_update():
@@ -243,11 +245,10 @@ def check_pause(
     if kind not in kinds:
         raise field_error("kind", _("must be one of %(choices)s") % {"choices": ", ".join(kinds)})
     lane = (value or "").strip()
-    if (kind == PauseKind.SOURCE) == bool(lane):
-        raise field_error(
-            "value",
-            _("must be empty for a whole source") if lane else _("must name what is paused"),
-        )
+    if kind == PauseKind.SOURCE and lane:
+        raise field_error("value", _("must be empty for a whole source"))
+    if kind != PauseKind.SOURCE and not lane:
+        raise field_error("value", _("must name what is paused"))
     if lane != make_storable(lane) or len(lane) > MAX_LANE_LENGTH:
         raise field_error(
             "value", _("must be text of at most %(limit)s characters") % {"limit": f"{MAX_LANE_LENGTH:,}"}

@@ -142,13 +142,17 @@ def _has_started(row: Row) -> bool:
 
 def _may_have_run(source: str, row: Row) -> bool:
     """Return True if an attempt has started that cannot have been rolled back."""
-    handler = get_handler(source, row.lane) if _has_started(row) else None
-    return _has_started(row) and source != Source.OUTBOX and not (handler and handler.atomic)
+    if not _has_started(row) or source == Source.OUTBOX:
+        return False
+    handler = get_handler(source, row.lane)
+    return not (handler and handler.atomic)
 
 
 def _was_claimed(source: str, row: Row) -> bool:
     leased = Stream.objects.filter(queue=source, stream_id=row.stream_id).exclude(lease_token=None)
-    return bool(_has_started(row) or row.suspect or row.lease_token or (row.stream_id and leased.exists()))
+    if _has_started(row) or row.suspect or row.lease_token:
+        return True
+    return bool(row.stream_id) and leased.exists()
 
 
 def hold_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> int:
@@ -160,7 +164,8 @@ def hold_letters(letter_ids: Iterable[UUID], actor: Actor, reason: str) -> int:
     # As an annotation, the disposition cannot lead the planner away from the primary key.
     letters = DeadLetter.objects.filter(pk__in=letter_ids).alias(disposition=F("operator_disposition") + 0)
     letters = letters.filter(~Q(disposition=Disposition.HOLD_INDEFINITELY) | Q(held_by_group__isnull=False))
-    if unheld := [letter for letter in letters.only(*TRIAGE_COLUMNS) if not hold.get_obstacle(letter)]:
+    unheld = [letter for letter in letters.only(*TRIAGE_COLUMNS) if not hold.get_obstacle(letter)]
+    if unheld:
         save_values(unheld, hold.get_values(), actor, reason)
     return len(unheld)
 
@@ -194,9 +199,11 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
 def _authorize_message(user: Any, permission: str, source: str, message_id: UUID) -> tuple[Actor, Any]:
     """Return the actor, and the message as it is before the action."""
     authorize_ignoring_limits(user, permission)
-    columns = ("attempts", "scheduled_for", "dead_letter_id")
+    columns = ["attempts", "scheduled_for", "dead_letter_id"]
+    if source == Source.OUTBOX:
+        columns.append("destination")
     queued = MODELS[source].objects.filter(pk=message_id, processed_at=None)
-    message: Any = queued.only(*columns, *(["destination"] if source == Source.OUTBOX else [])).get()
+    message: Any = queued.only(*columns).get()
     sources = get_affected_sources(source, getattr(message, "destination", None) or None)
     return authorize(user, permission, sources=sources), message
 

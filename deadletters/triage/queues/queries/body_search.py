@@ -89,7 +89,7 @@ class _Message(NamedTuple):
 
 
 @dataclass
-class _Examined:
+class _Findings:
     """The messages that match, and the numbers of those that do not and of those whose hidden part might."""
 
     matching_ids: list[UUID] = field(default_factory=list)
@@ -111,19 +111,23 @@ def find_by_payload(source: str, messages: QuerySet[Any], term: str, *, limit: i
     name, has_name, value = term.partition("=")
     texts = [term, value] if has_name else [term]
     literals = [*map(json.dumps, texts), *filter(_LITERAL.fullmatch, texts)]
+    item_matches = " || ".join(f"@ == {literal}" for literal in literals)
+    member_matches = " || ".join(f"@.value == {literal}" for literal in literals)
     size = select_size("event_data")
     is_only_bytes = Q(envelope_raw__isnull=False, event_data__has_key=PLACEHOLDER_KEY)
 
     def has_value(payload: MaskedJSON) -> bool:
-        members = () if payload.is_hidden else _iter_values("", payload.value)
+        if payload.is_hidden:
+            return False
+        members = _iter_values("", payload.value)
         return any(text == term or (has_name and (key, text) == (name, value)) for key, text in members)
 
     search = _Search(
         value=texts[-1],
         size=size,
         is_large=Q(GreaterThan(size, SMALL_BYTES)) | is_only_bytes,
-        is_candidate=_has_path("event_data", f"$.** ? ({' || '.join(f'@ == {literal}' for literal in literals)})"),
-        names=_select_names("event_data", " || ".join(f"@.value == {literal}" for literal in literals)),
+        is_candidate=_has_path("event_data", f"$.** ? ({item_matches})"),
+        names=_select_names("event_data", member_matches),
         read=read_payloads,
         is_match=has_value,
     )
@@ -245,9 +249,9 @@ def _choose_candidates(
     return chosen, len(rows) == MAX_CANDIDATES
 
 
-def _examine(search: _Search, source: str, messages: Sequence[_Message], limit: int, deadline: float) -> _Examined:
+def _examine(search: _Search, source: str, messages: Sequence[_Message], limit: int, deadline: float) -> _Findings:
     """Mask and test the bodies of messages in batches, until `limit` match or the `monotonic` deadline has passed."""
-    result = _Examined()
+    result = _Findings()
     for start in range(0, len(messages), BODIES_PER_QUERY):
         ids_by_body: dict[UUID, list[UUID]] = {}
         for message in messages[start : start + BODIES_PER_QUERY]:
@@ -282,4 +286,5 @@ def _iter_values(name: str, value: Any) -> Iterator[tuple[str, str]]:
         for item in value:
             yield from _iter_values(name, item)
     elif not isinstance(value, Masked):
-        yield name, value if isinstance(value, str) else dump_json(value)
+        text = value if isinstance(value, str) else dump_json(value)
+        yield name, text

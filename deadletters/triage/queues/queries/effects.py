@@ -97,9 +97,8 @@ class Effects:
 def select_facts(source: str, messages: QuerySet[Any], *columns: str) -> QuerySet[Any, Any]:
     """Select the named columns that `get_effects` and `blocks_stream` read, and any others."""
     event_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
-    messages = messages.annotate(
-        lane=F(LANE_FIELDS[Source(source)]), letter_type=event_type if source == PERSPECTIVES else F("message_type")
-    )
+    letter_type = event_type if source == PERSPECTIVES else F("message_type")
+    messages = messages.annotate(lane=F(LANE_FIELDS[Source(source)]), letter_type=letter_type)
     facts = ("pk", "position", "stream_id", "dead_letter_id", "lane", "letter_type")
     return messages.values_list(*facts, *columns, named=True)
 
@@ -117,10 +116,10 @@ def is_redelivery(source: str, destination: str | None) -> bool:
 def blocks_stream(source: str, row: Row) -> bool | None:
     """Return True if a message's letter blocks its stream. With None, it does only if that is blocked already."""
     if source == OUTBOX:
-        return conf().holds_outbox_stream(row.letter_type) or None
+        return True if conf().holds_outbox_stream(row.letter_type) else None
     if handler := get_handler(source, row.lane):
         return handler.after_death is AfterDeath.HOLD
-    return source == PERSPECTIVES or None
+    return True if source == PERSPECTIVES else None
 
 
 def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> Effects:
@@ -133,16 +132,19 @@ def get_effects(source: str, rows: Collection[Row], *, makes_letters: bool) -> E
     blocks = {stream: row.position for stream, row in blockers.items()}
     later = []
     if starts:
-        streams = [[queue for queue, _id in starts], uuid_array(stream_id for _queue, stream_id in starts)]
-        positions = [list(starts.values()), [blocks.get(stream) for stream in starts]]
+        queue_names = [queue for queue, _stream_id in starts]
+        stream_ids = uuid_array(stream_id for _queue, stream_id in starts)
+        start_positions = list(starts.values())
+        block_positions = [blocks.get(stream) for stream in starts]
+        selected_ids = uuid_array(row.pk for row in rows if row.stream_id)
         sql = render_sql(_LATER_SQL, WORK_TABLES[source])
-        later = fetch_all(sql, [*streams, *positions, uuid_array(row.pk for row in rows if row.stream_id)])
+        later = fetch_all(sql, [queue_names, stream_ids, start_positions, block_positions, selected_ids])
     letter_ids = [] if makes_letters else [row.dead_letter_id for row in rows if row.dead_letter_id and row.stream_id]
     return Effects(
         unblocked=find_released_messages(DeadLetter.objects.filter(pk__in=letter_ids)) if letter_ids else None,
         hooks=_count_hooks(source, rows) if makes_letters else Tally(),
-        released=_add_up([each for each in later if not each.is_blocked]),
-        blocked=_add_up([each for each in later if each.is_blocked]),
+        released=_add_up([later_row for later_row in later if not later_row.is_blocked]),
+        blocked=_add_up([later_row for later_row in later if later_row.is_blocked]),
         blocked_stream_count=len(blockers),
         blocked_streams=_name_streams(source, list(blockers.values())[:MAX_NAMED_STREAMS]),
     )
@@ -175,12 +177,15 @@ def _name_streams(source: str, rows: Sequence[Row]) -> list[BlockedStream]:
     for message in get_messages(source, [row.pk for row in rows]):
         # A sequential perspective has one stream for all events, so the event's own stream would understate the block.
         name = "" if message.stream_id == ALL_STREAMS else message.stream_name
-        streams.append(BlockedStream(message.stream_id, name, message.name if source == PERSPECTIVES else ""))
+        perspective = message.name if source == PERSPECTIVES else ""
+        streams.append(BlockedStream(message.stream_id, name, perspective))
     return streams
 
 
 def _add_up(rows: Sequence[Row]) -> Tally:
-    return Tally(Counter({row.name: row.count for row in rows}), [pk for row in rows for pk in row.ids][:MAX_LISTED])
+    counts = Counter({row.name: row.count for row in rows})
+    message_ids = [message_id for row in rows for message_id in row.ids]
+    return Tally(counts, message_ids[:MAX_LISTED])
 
 
 def _count_hooks(source: str, rows: Collection[Row]) -> Tally:
@@ -188,5 +193,6 @@ def _count_hooks(source: str, rows: Collection[Row]) -> Tally:
     calls: Counter[str] = Counter()
     for name in DeadLetterSubscription.objects.filter(message_type__in=by_type).values_list("message_type", flat=True):
         hook = registry.get(get_hook_type(name))
-        calls[hook.name if hook else get_hook_type(name)] += by_type[name]
+        hook_name = hook.name if hook else get_hook_type(name)
+        calls[hook_name] += by_type[name]
     return Tally(calls)

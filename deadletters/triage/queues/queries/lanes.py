@@ -109,7 +109,9 @@ def get_retrying(sources: Sequence[str], *, now: datetime, limit: int) -> Retryi
         of_source = [_build_retrying_lane(row) for row in rows if row.source == source]
         lanes += _add_latest(source, _add_names_and_pauses(source, of_source, now), now)
     lanes.sort(key=lambda lane: (-lane.retrying, lane.name))
-    return Retrying(lanes=lanes, lane_count=rows[0].lanes if rows else 0, total=rows[0].total if rows else 0)
+    if not rows:
+        return Retrying(lanes=lanes, lane_count=0, total=0)
+    return Retrying(lanes=lanes, lane_count=rows[0].lanes, total=rows[0].total)
 
 
 def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[Lane]:
@@ -121,13 +123,12 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     retrying = _count_retrying([source], MAX_LANES + 1)
     by_key = {row.key: _build_retrying_lane(row) for row in retrying}
     column = pauses.LANE_FIELDS[Source(source)]
-    hours = [
-        now.astimezone(UTC).replace(minute=0, second=0, microsecond=0) - timedelta(hours=age)
-        for age in reversed(range(HOURS))
-    ]
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    hours = [current_hour - timedelta(hours=age) for age in reversed(range(HOURS))]
     counts = TaskCount.objects.filter(source=source, hour__in=hours)
-    counted = counts.order_by("task").values_list("task", flat=True).distinct()[: MAX_LANES + 1]
-    for key in (*fetch_distinct(source, column, where=_IS_QUEUED, limit=MAX_LANES + 1), *counted):
+    attempted_keys = counts.order_by("task").values_list("task", flat=True).distinct()[: MAX_LANES + 1]
+    queued_keys = fetch_distinct(source, column, where=_IS_QUEUED, limit=MAX_LANES + 1)
+    for key in (*queued_keys, *attempted_keys):
         by_key.setdefault(key, Lane(source=source, key=key))
     if not by_key:
         return CursorPage(rows=[], total=0)
@@ -135,16 +136,22 @@ def list_lanes(source: str, *, depth: int | None, now: datetime) -> CursorPage[L
     lanes = _add_names_and_pauses(source, list(by_key.values())[:MAX_LANES], now)
     cap = COUNT_CAP if depth is None or depth > MAX_EXACT_DEPTH else MAX_EXACT_DEPTH
     params: dict[str, Any] = {"keys": [lane.key for lane in lanes], "now": now, "limit": cap + 1}
-    others = {row.key: as_dict(row, without="key") for row in fetch_all(_render(_NOT_RETRYING_SQL, source), params)}
+    not_retrying_rows = fetch_all(_render(_NOT_RETRYING_SQL, source), params)
+    not_retrying = {row.key: as_dict(row, without="key") for row in not_retrying_rows}
+
     tasks = {lane.key: get_task_name(lane.key or "") for lane in lanes}
     columns = ("task", "hour", F("succeeded") + F("logged_error"), "failed_attempts")
-    attempts = {
-        (task, hour): pair for task, hour, *pair in counts.filter(task__in=tasks.values()).values_list(*columns)
-    }
+    succeeded: dict[tuple[str, datetime], int] = {}
+    failed: dict[tuple[str, datetime], int] = {}
+    for task, hour, success_count, failure_count in counts.filter(task__in=tasks.values()).values_list(*columns):
+        succeeded[task, hour] = success_count
+        failed[task, hour] = failure_count
+
     rows = []
     for lane in lanes:
-        successes, failures = zip(*(attempts.get((tasks[lane.key], hour), (0, 0)) for hour in hours), strict=True)
-        rows.append(replace(lane, **others[lane.key], count_cap=cap, successes=successes, failures=failures))
+        successes = tuple(succeeded.get((tasks[lane.key], hour), 0) for hour in hours)
+        failures = tuple(failed.get((tasks[lane.key], hour), 0) for hour in hours)
+        rows.append(replace(lane, **not_retrying[lane.key], count_cap=cap, successes=successes, failures=failures))
     rows.sort(key=lambda lane: (not lane.retrying, not lane.waiting, lane.name))
     return CursorPage(
         rows=rows, total=retrying[0].total if retrying else 0, truncated=len(by_key) > MAX_LANES, scan_limit=MAX_LANES
@@ -173,17 +180,23 @@ def _build_retrying_lane(row: Row) -> Lane:
 
 def _add_names_and_pauses(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:
     keys = {lane.key or "" for lane in lanes}
-    names = {each.key: each.name for each in Perspective.objects.filter(pk__in=keys)} if source == PERSPECTIVES else {}
+    names: dict[str, str] = {}
+    if source == PERSPECTIVES:
+        names = {perspective.key: perspective.name for perspective in Perspective.objects.filter(pk__in=keys)}
     lane_pauses = pauses.get_for_lanes(source, keys, now)
-    return [replace(lane, name=names.get(key := lane.key or "", key), pause=lane_pauses.get(key)) for lane in lanes]
+    named_lanes = []
+    for lane in lanes:
+        key = lane.key or ""
+        named_lanes.append(replace(lane, name=names.get(key, key), pause=lane_pauses.get(key)))
+    return named_lanes
 
 
 def _add_latest(source: str, lanes: Sequence[Lane], now: datetime) -> list[Lane]:
     column = pauses.LANE_FIELDS[Source(source)]
     retrying = get_queued(source).filter(failing_since__isnull=False).order_by(f"-{column}", "-failing_since")
     first, *others = [retrying.filter(**{column: lane.key}).values("pk")[:1] for lane in lanes]
-    rows = list(with_state(source, now).filter(pk__in=first.union(*others, all=True) if others else first))
-    latest = {
-        getattr(row, column): message for row, message in zip(rows, build_messages(source, rows, now), strict=True)
-    }
+    latest_ids = first.union(*others, all=True) if others else first
+    rows = list(with_state(source, now).filter(pk__in=latest_ids))
+    messages = build_messages(source, rows, now)
+    latest = {getattr(row, column): message for row, message in zip(rows, messages, strict=True)}
     return [replace(lane, latest=latest.get(lane.key)) for lane in lanes]

@@ -35,7 +35,9 @@ def find_messages(text: str, limit: int) -> Lookup:
     """Find up to `limit` messages of each queue by ID, event ID, stream, lane, or an identifier in their headers."""
     sources = [source for source, depth in stats.get_depths().items() if depth]
     identifiers = parse_search_term(text)
-    pages, is_timed_out, unexamined = [], False, 0
+    pages = []
+    is_timed_out = False
+    unexamined = 0
     for source in sources:
         # Pages would mask a stream or lane of this name, so a match must not confirm it.
         condition = _match_keys(source, text) if mask_text(text) == text else Q(pk__in=[])
@@ -50,8 +52,11 @@ def find_messages(text: str, limit: int) -> Lookup:
 
 def _match_keys(source: str, text: str) -> Q:
     condition = match_streams(source, find_stream_ids(text)) | Q(**{LANE_FIELDS[Source(source)]: text})
-    if not (key := parse_uuid(text)):
+    key = parse_uuid(text)
+    if not key:
         return condition
-    if source == PERSPECTIVES and (event := StoredEvent.objects.filter(pk=key).only("stream_id").first()):
-        condition |= Q(stream_id__in=[event.stream_id, ALL_STREAMS], event_id=key)
+    if source == PERSPECTIVES:
+        event = StoredEvent.objects.filter(pk=key).only("stream_id").first()
+        if event:
+            condition |= Q(stream_id__in=[event.stream_id, ALL_STREAMS], event_id=key)
     return condition | Q(pk=key)

@@ -170,12 +170,15 @@ class MessagePage(CursorPage[QueuedMessage]):
 def get_page(source: str, filters: MessageFilter) -> MessagePage:
     """Return a page of matching messages, ordered by due time, or by position when filtered to one stream."""
     now = database_now()
-    messages, truncated = select_matching(source, filters, now), False
-    if filters.state not in _INDEXED_STATES and not (filters.q or filters.stream or filters.subject or filters.payload):
+    messages = select_matching(source, filters, now)
+    truncated = False
+    has_search_term = filters.q or filters.stream or filters.subject or filters.payload
+    if filters.state not in _INDEXED_STATES and not has_search_term:
         candidates = _filter_by_index(source, get_queued(source), filters, now).order_by(*ORDER)
         messages = messages.filter(pk__in=candidates.values("pk")[:SCAN_LIMIT])
         truncated = candidates.values("position")[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
-    ordered = _filter_after_cursor(messages, filters).order_by(*(("position",) if filters.stream else ORDER))
+    ordering = ("position",) if filters.stream else ORDER
+    ordered = _filter_after_cursor(messages, filters).order_by(*ordering)
 
     total: int | None
     is_capped = False
@@ -189,10 +192,12 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
         total = stats.get_depths()[source]
     else:
         count = messages.values("position")[: COUNT_CAP + 1].count()
-        total, is_capped = min(count, COUNT_CAP), count > COUNT_CAP
+        total = min(count, COUNT_CAP)
+        is_capped = count > COUNT_CAP
 
     rows = list(ordered[: filters.size + 1])
-    has_next, rows = len(rows) > filters.size, rows[: filters.size]
+    has_next = len(rows) > filters.size
+    rows = rows[: filters.size]
     return MessagePage(
         rows=add_contents(source, build_messages(source, rows, now)),
         next=NumberedCursor(at=rows[-1].scheduled_for, position=rows[-1].position) if has_next else None,
@@ -337,7 +342,9 @@ def add_contents(source: str, messages: Sequence[QueuedMessage]) -> list[QueuedM
             "stream_name": stream.value if stream and isinstance(stream.value, str) else "",
             "excerpt": "" if body.payload.is_hidden else escape_controls(excerpt(body.payload.text, EXCERPT_LENGTH)),
         }
-    return [replace(each, subjects=subjects[each.id], **contents.get(each.body_id, {})) for each in messages]
+    return [
+        replace(message, subjects=subjects[message.id], **contents.get(message.body_id, {})) for message in messages
+    ]
 
 
 def get_handler(source: str, name: str) -> Handler | None:
@@ -411,8 +418,12 @@ def _filter_by_index(source: str, rows: QuerySet[Any], filters: MessageFilter, n
     """Apply the filters that an index supports. Most states only narrow the range of due times."""
     if filters.names_secret:
         return rows.none()
-    columns = {"message_type": getattr(filters, "type", ""), "destination": getattr(filters, "destination", "")}
-    rows = rows.filter(**{column: value for column, value in {**columns, "pk": filters.message_id}.items() if value})
+    exact_terms = {
+        "message_type": getattr(filters, "type", ""),
+        "destination": getattr(filters, "destination", ""),
+        "pk": filters.message_id,
+    }
+    rows = rows.filter(**{column: value for column, value in exact_terms.items() if value})
     if perspective := getattr(filters, "perspective", ""):
         rows = rows.filter(match_perspective(perspective))
     if filters.stream:
@@ -430,7 +441,9 @@ def _filter_by_state(rows: QuerySet[Any], filters: MessageFilter, now: datetime)
         return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
     if filters.state == "delayed":
         return rows.filter(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
-    return rows.filter(scheduled_for__lte=now) if filters.state == "waiting" else rows
+    if filters.state == "waiting":
+        return rows.filter(scheduled_for__lte=now)
+    return rows
 
 
 def match_streams(source: str, stream_ids: Sequence[UUID]) -> Q:

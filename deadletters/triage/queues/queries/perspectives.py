@@ -30,15 +30,15 @@ class PerspectiveSummary:
     def behind(self) -> list[Status]:
         """The perspectives that are behind for another reason than newly appended events or a decision to give up."""
         settled = (State.RETIRED, State.APPLYING, State.INCOMPLETE, State.UP_TO_DATE)
-        return [each for each in self.statuses if each.state not in settled]
+        return [status for status in self.statuses if status.state not in settled]
 
     @property
     def needing_attention(self) -> list[str]:
-        return [each.perspective.name for each in self.statuses if each.state in ATTENTION_STATES]
+        return [status.perspective.name for status in self.statuses if status.state in ATTENTION_STATES]
 
     @property
     def missing_hooks(self) -> list[MissingSubscription]:
-        return [each for each in self.missing if each.kind is SubscriptionKind.HOOK]
+        return [subscription for subscription in self.missing if subscription.kind is SubscriptionKind.HOOK]
 
 
 def summarize(now: datetime) -> PerspectiveSummary:
@@ -72,7 +72,8 @@ def describe_events(rows: Sequence[Any]) -> dict[UUID, QueuedEvent]:
     types = dict(StoredEvent.objects.filter(pk__in=[row.event_id for row in rows]).values_list("pk", "event_type"))
     events = {}
     for row in rows:
-        key, event_type = row.perspective_name, types.get(row.event_id, "")
+        key = row.perspective_name
+        event_type = types.get(row.event_id, "")
         perspective = stored.get(key) or Perspective(key=key, names=[key], stage=Stage.RUNNING)
         is_applied = event_type in workers.get_event_types(perspective.names)
         events[row.pk] = QueuedEvent(

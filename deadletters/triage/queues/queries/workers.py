@@ -50,6 +50,8 @@ def get_unhandled_lanes(workers: Sequence[Any], *, now: datetime) -> Sequence[st
     names = []
     for source, handled in get_handled_lanes(workers).items():
         due = messages.get_queued(source).filter(scheduled_for__lte=now).order_by(*messages.ORDER)
-        if lanes := set(due.values_list(pauses.LANE_FIELDS[Source(source)], flat=True)[:SCAN_LIMIT]) - handled:
+        due_lanes = set(due.values_list(pauses.LANE_FIELDS[Source(source)], flat=True)[:SCAN_LIMIT])
+        lanes = due_lanes - handled
+        if lanes:
             names += sorted(pauses.exclude_paused(source, lanes, now))
     return names[:MAX_NAMES]
