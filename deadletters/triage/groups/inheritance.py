@@ -1,7 +1,10 @@
-"""Give a current fingerprint the group, or the triage, of the fingerprint that it replaces.
+"""Choose the group for a fingerprint that replaces an older one, so that holds, owners and notes are not lost.
 
-The first successor takes over the group, and each further one gets a copy, unless a user has merged the group. Callers
-take the locks of `regrouping`.
+When the fingerprint rules change, the letters of one old fingerprint can get several new fingerprints, its
+*successors*. The first successor takes over the old group, with its URL. Each further successor gets a copy of the
+group. But if a user has merged other groups into the old group, all successors stay in that group.
+
+Start reading at `inherit`. Call these functions in a transaction, after `regrouping.lock_grouping`.
 """
 
 from collections.abc import Iterable
@@ -30,17 +33,26 @@ def lock_group(key: FingerprintKey) -> FailureGroup | None:
 
 
 def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sample: DeadLetter) -> FailureGroup:
-    """Return the locked group for `new`, which replaces the fingerprint `old_key` of `source`.
+    """Assign the fingerprint `new` to a group that inherits the triage of `source`, and return that group, locked.
 
-    Triage is passed on only once, so that a letter from an archive does not bring back a hold that has ended.
+    Triage is inherited only once for each pair of fingerprints. Otherwise, restoring an old letter from an archive
+    could bring back a hold that has since been released.
+
+    Args:
+        source: The locked group of the old fingerprint.
+        old_key: The old fingerprint and its version.
+        new: The fingerprint that replaces the old one.
+        sample: A letter for the new fingerprint. If a group is taken over or copied, its title comes from this letter.
     """
     old_value, old_version = old_key
     new_key = (new.value, new.version)
     existing = lock_group(new_key)
     row = GroupFingerprint.objects.filter(pk=new_key).first() or GroupFingerprint(pk=new_key)
+    # The new fingerprint has already inherited from the old one.
     if existing and old_value in row.replaces:
         return existing
-    # The roll-up makes a group for a new failure before its predecessor is known.
+    # The roll-up creates a group for every new fingerprint, before the old fingerprint is known. Such a group is
+    # provisional, and can be replaced, until its fingerprint has been checked (which sets `site`) or it is merged.
     is_provisional = existing is not None and row.site is None and not existing.aliases.exists()
 
     merges = source.aliases.filter(snapshot__isnull=False)
@@ -55,20 +67,25 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
         target = _take_over_or_copy(source, sample)
 
     row.group, row.site = target, new.site
-    if old_version != SQL_VERSION:  # Unrelated errors share such a fingerprint.
+    # Unrelated errors can share a fingerprint that SQL computed, so it is not recorded as replaced.
+    if old_version != SQL_VERSION:
         row.replaces.append(old_value)
     row.save()
     if target != source:
         _copy_triage(source, target)
     if existing and existing != target:
         _absorb(existing, target, new_key, is_provisional=is_provisional)
+    # Apply the group's hold to the letters that already had the new fingerprint.
     if existing and target.held_at:
         apply.enqueue_group_update(target.pk)
     return target
 
 
 def replace_group(group: FailureGroup, successor: FailureGroup) -> None:
-    """Replace a group, whose triage `successor` has inherited, with an alias."""
+    """Replace `group` with an alias of `successor`, which gets the group's fingerprints and the letters it holds.
+
+    `group` is deleted. The caller must already have copied its triage to `successor`.
+    """
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group=group.pk), successor)
     group.fingerprints.update(group=successor)
     group.aliases.update(group=successor)
@@ -80,7 +97,10 @@ def replace_group(group: FailureGroup, successor: FailureGroup) -> None:
 
 
 def _take_over_or_copy(source: FailureGroup, sample: DeadLetter) -> FailureGroup:
-    """Return `source`, or a copy if another successor has taken it over. The group gets `sample` as its sample."""
+    """Return the group for a new fingerprint: `source` itself, or a copy if another new fingerprint has taken it.
+
+    The returned group is saved with `sample` as its sample letter, and with a title derived from that letter.
+    """
     target = source
     if source.fingerprints.filter(version=VERSION, is_revised=False).exists():
         target = copy(source)
@@ -93,8 +113,9 @@ def _take_over_or_copy(source: FailureGroup, sample: DeadLetter) -> FailureGroup
 
 
 def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *, is_provisional: bool) -> None:
-    """Replace the group that a fingerprint already had with `target`, which gets its triage."""
-    if is_provisional and existing.state == GroupState.NEW:  # Nobody has chosen this state, so it must not prevail.
+    """Merge `existing`, the group that the new fingerprint `key` had until now, into `target`."""
+    # No user chose the state `NEW`, so it must not reopen a `target` that is resolved or fixed.
+    if is_provisional and existing.state == GroupState.NEW:
         existing.state, existing.state_at = target.state, target.state_at
         existing.fixed_in_generation = target.fixed_in_generation
         _queue_regression_check(key)
@@ -103,7 +124,7 @@ def _absorb(existing: FailureGroup, target: FailureGroup, key: FingerprintKey, *
 
 
 def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new_key: FingerprintKey) -> None:
-    """Add the new fingerprint to each merge that has the old one, so that undoing the merge moves both."""
+    """Add `new_key` to each merge snapshot that lists `old_key`, so that undoing the merge moves both fingerprints."""
     for alias in merges:
         if alias.snapshot and list(old_key) in alias.snapshot["fingerprints"]:
             alias.snapshot["fingerprints"].append(new_key)
@@ -111,7 +132,10 @@ def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new
 
 
 def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
-    """Give `target` the triage and notes of `source`, and keep it from repeating that group's alerts."""
+    """Copy the triage, legal holds, notes and sent alerts of `source` to `target`, and save `target`.
+
+    A resolved or fixed `target` is reopened, unless `source` has the same state and was fixed in the same build.
+    """
     is_same_fix = source.state == target.state and source.fixed_in_generation == target.fixed_in_generation
     if target.is_closed and is_same_fix:
         target.state_at = max(target.state_at, source.state_at)
@@ -128,11 +152,16 @@ def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
 
 
 def _queue_regression_check(key: FingerprintKey) -> None:
-    """Show the newest failure to the roll-up again, in two deltas that cancel out, now that it has another group."""
+    """Make the next roll-up check whether the newest failure of a fingerprint is a regression of its new group.
+
+    The roll-up detects regressions while it applies deltas. This function therefore inserts two deltas for the failure,
+    +1 and -1, which trigger the check without changing any count.
+    """
     fingerprint, version = key
     letters = DeadLetter.objects.filter(error_fingerprint=fingerprint, error_fingerprint_version=version).newest_first()
     fields = ("source_table", "recovery_status", "operator_disposition", "generation", "dead_lettered_at")
     for letter in letters.values(*fields)[:1]:
+        # The triggers in `counts.sql` also cut the name of the build to 200 characters.
         delta: dict[str, object] = {**letter, "generation": letter["generation"][:200], "n": 0}
         delta["seen_at"] = delta.pop("dead_lettered_at")
         delta["minute"] = letter["dead_lettered_at"].replace(second=0, microsecond=0)

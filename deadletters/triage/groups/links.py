@@ -1,4 +1,8 @@
-"""A group's links to the team's repository and tracker."""
+"""Build a group's links to the team's repository and issue tracker, from the configured URL templates.
+
+A *compare* link shows the code changes in the build on which the error first appeared. An *issue* link opens the
+tracker's form for a new issue, with the error filled in.
+"""
 
 from datetime import timedelta
 from typing import Any
@@ -16,11 +20,18 @@ from queues.conf import UNVERSIONED
 MAX_SOURCES = 5
 MAX_TITLE_LENGTH = 120
 EXCERPT_LENGTHS = (sharing.EXCERPT_LENGTH, 2_400, 1_800, 1_200, 600, 300, 60)
-"""The first of these with which the URL is short enough is used. A character takes up to 12 when it is encoded."""
+"""The lengths of the error excerpt that are tried, in this order, until the issue's URL is short enough.
+
+The right length cannot be fixed in advance, because URL encoding turns one character into as many as 12.
+"""
 
 
 def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
-    """Return the "source", first "build", "previous" build and "url" for each source that has a link."""
+    """Return links to the code changes that may have introduced a group's error, at most one for each source.
+
+    Each link is a dict with the "source", the "build" on which the source first failed, the "previous" build, and the
+    "url" that compares the two. A source is left out if it has no compare template, or if either build is unknown.
+    """
     group = row.group
     source_tables = [row.source] if row.source else row.all_sources.by_source
     latest_types = {group_type.source: group_type.name for group_type in reversed(row.source_types)}
@@ -45,7 +56,7 @@ def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
 
 
 def _find_first_build(group: FailureGroup, source: str) -> Generation | None:
-    """Return the build on which a source first failed in a group, or None if that is unknown."""
+    """Return the build on which a source first failed with a group's error, or None if that build is unknown."""
     fingerprints = group.fingerprints.values("fingerprint")
     hours = GroupHour.objects.filter(fingerprint__in=fingerprints, source_table=source, occurrence_count__gt=0)
     first_hour = hours.aggregate(first=Min("hour"))["first"]
@@ -56,15 +67,25 @@ def _find_first_build(group: FailureGroup, source: str) -> Generation | None:
         return None
     names = set(hours.filter(hour=first_hour).values_list("generation", flat=True))
     builds = list(sources.get_builds(source).filter(build__in=names).order_by("first_seen_at"))
-    if names != {build.build for build in builds}:
+    if names != {build.build for build in builds}:  # A build without a record could have been the first.
         return None
-    # Several services can use one name. The project's workers report every deploy, and a connector may not.
+    # Several services can have a build of this name. Prefer this project's build (its `source` is ""), because its
+    # workers report every deploy and a connector may not. Then prefer a build that handles the group's message type.
     same_name_builds = [build for build in builds if build.build == builds[0].build]
     return min(same_name_builds, key=lambda build: (build.source != "", group.message_type not in build.types))
 
 
 def get_issue_url(group: FailureGroup, letter: DeadLetter, group_url: str) -> str:
-    """Return the URL of a new issue with the masked error of one of a `described` group's letters, or ""."""
+    """Return the URL of the tracker's form for a new issue about a group, filled in with a letter's masked error.
+
+    Args:
+        group: A group that has been passed through `letters.descriptions.described`, so that its title is masked.
+        letter: One of the group's letters.
+        group_url: The URL of the group's page, to which the issue links.
+
+    Returns:
+        The URL, or "" if no issue template applies to the letter, or if the URL would be too long.
+    """
     templates = links.get_templates(letter.source_table, letter.message_type)
     if "issue" not in templates:
         return ""

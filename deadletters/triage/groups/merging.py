@@ -44,15 +44,15 @@ def merge_groups(
 ) -> FailureGroup:
     """Move the fingerprints and notes of the merged groups to the target, and return the target.
 
-    The target keeps its title, and takes over an owner, ticket or runbook that it lacks. It is held or muted
-    if any of the groups was. A fixed or resolved target is reopened if a merged group was neither.
+    The target keeps its title. If it has no owner, ticket or runbook, it takes one from a merged group. It is held or
+    muted if any of the groups was. A fixed or resolved target is reopened if any merged group was still unresolved.
 
     Args:
         target_id: The group that remains.
         merged_ids: The groups to merge into it.
         user: Needs the triage permission.
         reason: A comment for the audit log.
-        row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
+        row_versions: The row versions that the user saw, by group ID. Groups that are not listed are not checked.
 
     Raises:
         PermissionDenied: The user lacks a permission.
@@ -72,7 +72,7 @@ def merge_groups(
     _authorize_holds_and_mutes(user, groups.values())
     if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
         raise StaleChange
-    # The fingerprints of retired versions stay with their groups, but have no letters.
+    # Fingerprints from old versions of the algorithm have no letters left, so they do not count towards the limit.
     if GroupFingerprint.objects.filter(group__in=group_ids, version__in=VERSIONS_IN_USE).count() > MAX_FINGERPRINTS:
         message = _("A group can have at most %(limit)s fingerprints.") % {"limit": MAX_FINGERPRINTS}
         raise ValidationError(message, code="too_many_fingerprints")
@@ -80,7 +80,9 @@ def merge_groups(
     target = groups.pop(target_id)
     original = copy(target)
     if target.held_at:
-        target.held_at = database_now()  # Earlier releases of the merged letters must not override the hold.
+        # Restart the hold. It does not apply to letters that were released after `held_at`, but it must apply to all
+        # the merged letters.
+        target.held_at = database_now()
     for merged in groups.values():
         snapshot = {
             "group": serializers.serialize("json", [merged]),
@@ -160,6 +162,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
 
     for changed_group in (group, combined):
         changed_group.last_seen_at = _find_last_seen(changed_group)
+    # The restored group gets the current hold and mute of the combined group, not those in the snapshot.
     group.operator_disposition, group.held_at = combined.operator_disposition, combined.held_at
     state_contradicts_hold = bool(group.held_at) != (group.state == GroupState.HELD)
     if state_contradicts_hold:
@@ -169,7 +172,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
     group.muted_until = combined.muted_until
     group.held_with = []
-    group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may be from before an upgrade.
+    group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may predate new fingerprint rules.
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group)
     regrouping.save_regrouped(combined)
@@ -188,7 +191,10 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
 
 
 def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
-    """Return the groups that `unmerge_group` can restore from `group`, as they were when merged. Do not save them."""
+    """Return the groups that were merged into `group` and can be restored, most recently merged first.
+
+    The instances are built from the snapshots, so they show each group as it was when merged. Do not save them.
+    """
     aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
     snapshots: Any = aliases.values_list("snapshot", flat=True)
     merged_groups = []
@@ -199,7 +205,10 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
 
 
 def _authorize_holds_and_mutes(user: Any, groups: Iterable[FailureGroup]) -> None:
-    """Check that the user has all sources of the groups' holds and mutes, which regrouping spreads to other errors."""
+    """Raise `PermissionDenied` unless the user may triage every source for which these groups are held or muted.
+
+    Merging or unmerging passes a hold or mute on to another group, so it needs the same permission as setting one.
+    """
     for group in groups:
         if group.is_held:
             log.authorize(user, permissions.TRIAGE, sources=group.held_sources)

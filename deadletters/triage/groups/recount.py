@@ -1,4 +1,9 @@
-"""Repair the counts after rows were loaded or removed without their triggers. See `counts.sql`."""
+"""Repair the stored counts after rows were loaded or deleted without firing the triggers that count them.
+
+Normally, triggers record each change as a *delta* row, and the periodic roll-up adds the deltas to the stored counts
+(see `lifecycle/sql/triage/counts.sql`). The statements here compare the counts with the actual rows, and write the
+difference.
+"""
 
 from django.db import connection, transaction
 
@@ -6,7 +11,7 @@ from deadletters.triage.groups import rollup
 
 LOCK_TIMEOUT = "10s"
 
-# Each statement appends the difference between the actual and the recorded counts, for the roll-up to apply.
+# Counts the letters, subtracts the recorded counts (including pending deltas), and inserts any difference as a delta.
 _CORRECT_GROUPS = """
 INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition,
                                       is_scheduled, n, seen_at)
@@ -21,7 +26,8 @@ SELECT fingerprint, version, source_table, recovery_status, operator_disposition
           FROM wh_dead_letters) c
  GROUP BY 1, 2, 3, 4, 5, 6 HAVING sum(n) <> 0
 """
-# The roll-up changes both of these tables alike, so a delta cannot correct a difference between them.
+# Makes the counts by source equal the sums of the counts by group. The roll-up applies each delta to both tables, so a
+# delta cannot correct a difference between them. This statement therefore updates the counts directly.
 _CORRECT_SOURCES = """
 INSERT INTO deadletters_source_counts AS s (source_table, recovery_status, operator_disposition, n)
 SELECT source_table, recovery_status, operator_disposition, sum(n)
@@ -31,6 +37,7 @@ SELECT source_table, recovery_status, operator_disposition, sum(n)
  GROUP BY 1, 2, 3 HAVING sum(n) <> 0 ORDER BY 1, 2, 3
 ON CONFLICT (source_table, recovery_status, operator_disposition) DO UPDATE SET n = s.n + excluded.n
 """
+# Like `_CORRECT_GROUPS`, for the number of letters of each subject.
 _CORRECT_SUBJECTS = """
 INSERT INTO deadletters_subject_deltas (subject_key, recovery_status, subject_type, subject_id, n, seen_at)
 SELECT subject_key, recovery_status, min(type), min(id), sum(n), max(seen_at)
@@ -42,6 +49,8 @@ SELECT subject_key, recovery_status, min(type), min(id), sum(n), max(seen_at)
           FROM deadletters_subjects s JOIN wh_dead_letters l USING (dead_letter_id)) c
  GROUP BY 1, 2 HAVING sum(n) <> 0
 """
+# A queue's recorded depth is sent + returned - succeeded - dead_lettered - removed. If the table has more rows than
+# that, the difference is recorded as sent. If it has fewer, the difference is recorded as removed.
 _CORRECT_QUEUES = """
 INSERT INTO queues_counter_deltas (source, sent, removed)
 SELECT source, greatest(sum(n), 0), greatest(-sum(n), 0)
@@ -65,11 +74,12 @@ def recount() -> int:
 
 
 def correct_counts() -> int:
-    """Like `recount`, but leave the corrections to the next roll-up."""
+    """Record corrections for all wrong counts, and return their number. The next roll-up applies the corrections."""
     corrected = 0
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
-        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_recount'))")  # Two would correct twice.
+        # Two concurrent recounts would each record the same correction.
+        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_recount'))")
         for statement in (_CORRECT_GROUPS, _CORRECT_SOURCES, _CORRECT_SUBJECTS, _CORRECT_QUEUES):
             cursor.execute(statement)
             corrected += cursor.rowcount

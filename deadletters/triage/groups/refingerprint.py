@@ -1,7 +1,18 @@
-"""Replace outdated fingerprints, and find the predecessors of new ones, so that no letter escapes its group's triage.
+"""Keep letters in the right groups when their fingerprints change, so that no letter escapes a hold or other triage.
 
-A fingerprint is outdated if SQL computed it, or if its rules were revised. No policy recovers a letter while it waits
-for either step; see `awaits_group` in `restrictions.sql`.
+`update_groups` is the entry point. Besides the roll-up, which creates groups and counts their letters, it runs four
+steps. Each step has a time limit, and the next call continues the work.
+
+1. `regroup_revised` moves the letters of *revised* fingerprints. A migration marks a fingerprint as revised when a
+   change of the rules may give its letters other values.
+2. `refingerprint` replaces *outdated* fingerprints. These are the rough ones that SQL computes for a letter that is
+   inserted without going through the Python rules.
+3. `parse_errors` stores the error class and code, by which policies select letters.
+4. `check_new_fingerprints` looks for older groups of the same error, and passes their triage on to each new group. It
+   finds them by the fingerprint's *site*, a hash that leaves out the failing line.
+
+`inheritance` chooses the group that a new fingerprint gets. While a letter may still inherit a group's hold, no policy
+recovers it (see `awaits_group` in `restrictions.sql`).
 """
 
 import time
@@ -44,14 +55,22 @@ REFINGERPRINT_SECONDS = 15
 CHECK_SECONDS = 5
 PARSE_SECONDS = 3
 UPGRADE_PERIOD = timedelta(days=30)
-"""How long another failing line counts as a part of an upgraded group. New clients report some lines differently."""
+"""For this long after the fingerprint rules change, a new group inherits from an older group with the same site.
+
+Their failing lines need not match, because newer clients report some lines differently.
+"""
 
 _UNCHECKED_SQL = """
 SELECT f.fingerprint FROM deadletters_group_fingerprints f
  WHERE (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version) AND num_nulls(f.site) = 1
 """
-"""With IS NULL, the planner could use the index of sites, which has the whole backlog."""
-# A letter that was inserted without a schedule does not get one. One with warnings may have lost it by waiting.
+"""Selects the fingerprint of the letter `l` if it has no site yet, which means that it has not been checked.
+
+`num_nulls` stands for IS NULL, with which the planner could scan all unchecked fingerprints in the index of sites.
+"""
+# Selects the letters whose policy cannot be chosen until their error is parsed. A letter that was inserted without a
+# `next_recovery_at` must not get one, so it is left out. The exception is a letter with warnings, which may have lost
+# its `next_recovery_at` while it waited.
 _AWAITING_ERROR_SQL = """
 SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_evaluate_policy(deadletters_get_facts(l)) p
  WHERE l.dead_letter_id = ANY (%s::uuid[]) AND p.awaits_error
@@ -60,7 +79,11 @@ SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_evaluate_policy(dead
 
 
 def update_groups() -> None:
-    """Refingerprint, then roll up. A version 1 letter that arrives in between gets its group on the next call."""
+    """Bring the fingerprints of letters up to date, and then update the groups and their counts.
+
+    No group is created for a fingerprint that SQL computed (`SQL_VERSION`). A letter that arrives with such a
+    fingerprint during this call gets its final fingerprint, and its group, on the next call.
+    """
     try:
         regroup_revised()
         refingerprint()
@@ -78,9 +101,10 @@ def has_ungrouped_letters() -> bool:
 
 
 def refingerprint(limit: int = 50_000) -> int:
-    """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call.
+    """Replace the outdated fingerprints of about `limit` letters, and return the number of letters that were updated.
 
-    No further letter is started after `REFINGERPRINT_SECONDS`, because masking a hostile error is slow.
+    Locked letters are left for the next call. The function also stops after about `REFINGERPRINT_SECONDS`, because an
+    error text can be crafted to be slow to mask.
     """
     deadline = time.monotonic() + REFINGERPRINT_SECONDS
     outdated = _select_errors().filter(HAS_OUTDATED_FINGERPRINT)
@@ -89,9 +113,12 @@ def refingerprint(limit: int = 50_000) -> int:
         return 0
     updated = 0
     skipped: set[UUID] = set()
+    # The first new fingerprint takes over the old group. Each group's sample letter therefore goes first, so that the
+    # group's URL stays with the error that its page has shown.
     samples = outdated.filter(pk__in=FailureGroup.objects.values("sample_letter_id"))
     for pending in (samples, outdated):
         while updated + len(skipped) < limit and (letters := list(pending.exclude(pk__in=skipped)[:BATCH_SIZE])):
+            # The letters to move, by old fingerprint and new value.
             moves: defaultdict[tuple[Any, str], list[DeadLetter]] = defaultdict(list)
             fingerprints = {}
             for letter, fingerprint in _compute_fingerprints(letters, deadline):
@@ -124,7 +151,11 @@ def parse_errors(letter_ids: Sequence[UUID] | None = None) -> None:
 
 @transaction.atomic
 def _store_errors(fingerprints: Mapping[DeadLetter, Fingerprint]) -> set[UUID]:
-    """Save parsed errors, and apply the policies that waited. Return the letters that were locked or had changed."""
+    """Save each letter's error class and code, and apply the policies that were waiting for these values.
+
+    Returns:
+        The IDs of the letters that were skipped, because they were locked or their error text has changed.
+    """
     letter_ids = {letter.pk for letter in fingerprints}
     locked = DeadLetter.objects.filter(pk__in=letter_ids).select_for_update(skip_locked=True)
     locked_texts = dict(locked.values_list("pk", "error_text"))
@@ -141,7 +172,7 @@ def _store_errors(fingerprints: Mapping[DeadLetter, Fingerprint]) -> set[UUID]:
 
 
 def select_unchecked() -> QuerySet[Any]:
-    """Return the ID of a letter for each fingerprint that `check_new_fingerprints` has yet to see."""
+    """Return the ID of the newest letter of each fingerprint that `check_new_fingerprints` has not checked yet."""
     letters = DeadLetter.objects.filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=VERSION)
     rows = GroupFingerprint.objects.filter(version=VERSION, site=None)
     newest = Subquery(letters.order_by("-dead_lettered_at", "-pk").values("pk")[:1])
@@ -149,34 +180,43 @@ def select_unchecked() -> QuerySet[Any]:
 
 
 def check_new_fingerprints() -> int:
-    """Give new groups the triage of their predecessors, and return the number of fingerprints that were waiting."""
+    """Let the groups of new fingerprints inherit triage from older groups of the same error, for one batch.
+
+    Returns:
+        The number of unchecked fingerprints that were found, up to `CHECK_BATCH_SIZE`, or 0 if the check is postponed.
+    """
     deadline = time.monotonic() + CHECK_SECONDS
     letter_ids = list(select_unchecked()[:CHECK_BATCH_SIZE])
     upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
     backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
-    if not letter_ids or backlog.exists() or select_revised().exists():  # Those may lead to a predecessor.
+    # Postpone the check while older letters wait for their new fingerprints. Moving those letters may reveal the group
+    # from which a new fingerprint should inherit.
+    if not letter_ids or backlog.exists() or select_revised().exists():
         return 0
     newest_ids = []
-    if len(letter_ids) == CHECK_BATCH_SIZE:  # Policies wait for the check.
+    # Policies wait for this check. If there is a backlog, check each source's newest letters first, so that one busy
+    # source does not delay the others.
+    if len(letter_ids) == CHECK_BATCH_SIZE:
         newest_ids = list(select_unchecked().filter(fingerprint__in=find_newest_work(_UNCHECKED_SQL, BATCH_SIZE)))
     letters = _select_errors().filter(pk__in=[*newest_ids, *letter_ids], error_fingerprint_version=VERSION)
     in_order = sorted(letters, key=lambda letter: (letter.pk not in newest_ids, letter.dead_lettered_at))
     for letter, fingerprint in _compute_fingerprints(in_order, deadline):
-        # The stored value differs if the masking rules have changed.
+        # Keep the stored value. The computed value differs from it if the masking rules have changed.
         _check_fingerprint(letter, replace(fingerprint, value=letter.error_fingerprint))
     return len(letter_ids)
 
 
 def select_revised() -> QuerySet[GroupFingerprint]:
-    """Return the fingerprints that wait for `regroup_revised`."""
+    """Return the fingerprints that a migration has marked as revised, and whose letters may still have to be moved."""
     return GroupFingerprint.objects.filter(is_revised=True)
 
 
 def regroup_revised() -> None:
-    """Move the letters of revised fingerprints, for about `REFINGERPRINT_SECONDS`. Locked ones wait for the next call.
+    """Recompute the fingerprints of letters whose rules were revised, and move the letters that get a new value.
 
-    A fingerprint is finished when a whole batch of its letters keeps its value. Until a letter is moved, the triage of
-    its old group applies.
+    An old fingerprint stops being marked `is_revised` once a whole batch of its letters keeps the old value. The
+    function stops after about `REFINGERPRINT_SECONDS`, and leaves locked letters for the next call. Until a letter is
+    moved, the triage of its old group applies.
     """
     deadline = time.monotonic() + REFINGERPRINT_SECONDS
     for row in select_revised().select_related("group")[:BATCH_SIZE]:
@@ -186,7 +226,8 @@ def regroup_revised() -> None:
 def _regroup_letters(row: GroupFingerprint, deadline: float) -> None:
     """Move the letters of one revised fingerprint in batches, until a batch moves none or the time is up."""
     remaining = _select_errors().filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
-    sample = list(remaining.filter(pk__in=[row.group.sample_letter_id]))  # Its error keeps the group's URL.
+    # The group's sample letter goes first, so that the group's URL stays with the error that its page has shown.
+    sample = list(remaining.filter(pk__in=[row.group.sample_letter_id]))
     while time.monotonic() < deadline:
         moves: defaultdict[str, list[DeadLetter]] = defaultdict(list)
         fingerprints = {}
@@ -204,6 +245,7 @@ def _regroup_letters(row: GroupFingerprint, deadline: float) -> None:
 
 
 def _select_errors() -> QuerySet[Any]:
+    """Return all letters, loading only the fields that are needed to compute a fingerprint and move the letter."""
     return DeadLetter.objects.annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}")).only(
         "error_text", "error_fingerprint", "error_fingerprint_version", "message_type", "cause", "failure_reason",
         "occurrence_count", "source_table", "dead_lettered_at",
@@ -211,6 +253,7 @@ def _select_errors() -> QuerySet[Any]:
 
 
 def _compute_fingerprints(letters: Sequence[Any], deadline: float) -> Iterator[tuple[Any, Fingerprint]]:
+    """Yield each letter from `_select_errors` with its new fingerprint, until the `time.monotonic` deadline passes."""
     secrets = LazySecrets([letter.pk for letter in letters])
     for letter in letters:
         fingerprint = compute_fingerprint(
@@ -251,10 +294,12 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
         _copy_source_history(letters, old_key, new)
         if target.held_at and target != source:
             regrouping.transfer_letter_holds(moved.filter(held_by_group=source.pk), target)
-        if not old_letters.order_by("-dead_lettered_at").values("pk")[:1]:  # Unordered, this can scan the table.
+        # This is `exists()` with an ordering, without which PostgreSQL may scan the table instead of the index.
+        if not old_letters.order_by("-dead_lettered_at").values("pk")[:1]:
             _retire_fingerprint(source, old_key, successor=target)
 
-    # The policies have waited for the letters' group. A letter that was inserted without a schedule does not get one.
+    # The letters now have their group, so apply the policies that waited for it. Unless the group is held, skip the
+    # letters that have no `next_recovery_at`, because a letter that was inserted without one must not get one.
     if not GroupFingerprint.objects.filter(pk=(new.value, new.version), group__held_at__isnull=False).exists():
         moved = moved.exclude(next_recovery_at=None)
     apply_policies(list(moved.values_list("pk", flat=True)), reschedule=False)
@@ -262,7 +307,10 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
 
 
 def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> None:
-    """Keep the error from looking new to the sources of these letters."""
+    """Record that the letters' sources already knew this error, so that its new fingerprint is not reported as new.
+
+    For each source, the `FingerprintSource` of `new` is backdated to the `created_at` of the old fingerprint.
+    """
     old_value, old_version = old_key
     failed_at = {letter.source_table: letter.dead_lettered_at for letter in letters}
     for old in FingerprintSource.objects.filter(source_table__in=failed_at, fingerprint=old_value, version=old_version):
@@ -273,18 +321,20 @@ def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey,
 
 
 def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: FailureGroup) -> None:
-    """Replace a group whose letters have all joined other groups with an alias of `successor`.
+    """Clean up `group` after the last letter has left its old fingerprint `key`.
 
-    A version 1 fingerprint is detached, so that unrelated errors which share it do not enter the group. The others
-    stay, for earlier failures, runs, archives and links.
+    If the group has no other fingerprint, it is replaced by an alias of `successor`, unless that would end a hold.
+
+    A fingerprint of `SQL_VERSION` is removed from the group, because unrelated errors can share it and must not enter
+    the group. Any other fingerprint is kept, because earlier failures, runs, archives and links refer to it.
     """
     fingerprint, version = key
     if version == SQL_VERSION:
-        if holds.protects_occurrences(fingerprint):
+        if holds.protects_occurrences(fingerprint):  # A legal hold finds earlier failures by this fingerprint.
             return
         group.fingerprints.filter(pk=key).delete()
     others = group.fingerprints.exclude(pk=key)
-    if version == VERSION:  # Those of earlier versions were retired when this one replaced them.
+    if version == VERSION:  # Ignore fingerprints of earlier versions, which have already been retired.
         others = others.filter(version=VERSION)
     if others.exists() or (group.is_held and not successor.is_held):
         regrouping.save_regrouped(group)
@@ -294,7 +344,12 @@ def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: 
 
 @transaction.atomic
 def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
-    """Store the site of a new fingerprint, and give its group the triage of its predecessors."""
+    """Let the group of a new fingerprint inherit from older groups of the same error, and mark the check as done.
+
+    Groups have the same error if their fingerprints have the same `site`. If the fingerprint rules changed recently,
+    the new group inherits all triage of such a group from before the change. In any case, it is held if such a group is
+    held (see `shared_holds`). Storing the fingerprint's `site` marks it as checked.
+    """
     regrouping.lock_grouping()
     unchecked = GroupFingerprint.objects.filter(pk=(new.value, new.version), site=None)
     group = inheritance.lock_group((new.value, new.version))
@@ -306,11 +361,13 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
         was_held = group.is_held
         group = inheritance.inherit(source, old_key, new, letter)
         _copy_source_history([letter], old_key, new)
+        # The hold was only inherited, so it ends when the older group is released.
         if source.is_held and group != source and not was_held:
             group.held_with = source.held_with or [source.pk]
             group.save(update_fields=["held_with"])
     unchecked.update(site=new.site)
-    # Siblings that are not held are locked too, so that a concurrent hold either is seen here or sees this group.
+    # Also lock the groups that are not held. If a user holds one of them concurrently, either this loop sees the hold,
+    # or the user's transaction sees the new group.
     at_site = GroupFingerprint.objects.filter(site=new.site).exclude(group=group).values("group")
     for sibling in FailureGroup.objects.filter(pk__in=at_site).order_by("pk").select_for_update(no_key=True):
         if sibling.is_held:
@@ -318,6 +375,10 @@ def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
 
 
 def _find_upgraded(new: Fingerprint) -> FingerprintKey | None:
-    """Return a fingerprint of the upgraded group of which a new failure is a part, if there is one."""
+    """Return the fingerprint from which `new` should inherit after a change of the fingerprint rules, or None.
+
+    The result has the same site as `new`, and its group was upgraded to the new rules within `UPGRADE_PERIOD`. If
+    several groups qualify, the group that failed most recently is chosen.
+    """
     at_site = GroupFingerprint.objects.filter(site=new.site, group__upgraded_at__gt=Now() - UPGRADE_PERIOD)
     return at_site.order_by("-group__last_seen_at").values_list("fingerprint", "version").first()

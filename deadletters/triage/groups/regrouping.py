@@ -1,8 +1,8 @@
 """Steps shared by merging, unmerging and refingerprinting, which all move letters between groups.
 
-Moving a letter never ends its hold or the mute of its error. Callers work in one transaction and take locks in this
-order:
-`lock_grouping`, groups, legal holds, letters.
+Moving a letter must never end its hold or the mute of its error, so the new group inherits both.
+
+Callers work in one transaction, and take locks in this order: `lock_grouping`, groups, legal holds, letters.
 """
 
 from django.db.models import Q, QuerySet, Sum
@@ -28,13 +28,20 @@ LOCK_TIMEOUT = "10s"
 
 
 def lock_grouping() -> None:
-    """Exclude the roll-up and other regrouping, and bound lock waits, until the transaction ends."""
+    """Take the advisory lock that keeps the roll-up of counts, and any other change of grouping, from running.
+
+    The lock lasts until the transaction ends. Until then, every wait for a lock is limited to `LOCK_TIMEOUT`.
+    """
     execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
     execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
 
 
 def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
-    """Give `target` the hold and the later mute time of `previous`, and other triage that it lacks. Saves `target`."""
+    """Combine the triage of `previous` with that of `target`, and save `target`.
+
+    `target` keeps its own owner, ticket and runbook, and takes only those that it lacks. It becomes held or muted if
+    `previous` is, for the sources of both groups. If both are muted, the later end time applies.
+    """
     target.owner = target.owner or previous.owner
     target.ticket = target.ticket or previous.ticket
     target.runbook = target.runbook or previous.runbook
@@ -64,7 +71,8 @@ def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
 
 
 def copy_alerts(previous: FailureGroup, target: FailureGroup) -> None:
-    """Keep `target`, which gets letters from `previous`, from repeating what was announced about them."""
+    """Copy the alert records of `previous` to `target`, so that letters that move to `target` do not alert again."""
+    # Alerts are deduplicated by `key`, which contains the group's ID.
     alerts = list(Alert.objects.filter(key__contains=str(previous.pk)))
     for alert in alerts:
         alert.pk = None
@@ -79,8 +87,8 @@ def transfer_letter_holds(letters: QuerySet[DeadLetter], target: FailureGroup) -
 
 
 def save_regrouped(group: FailureGroup) -> None:
-    """Save a locked group with a new row version and the rolled-up counts of its current fingerprints."""
-    condition = Q(fingerprint__in=[])
+    """Save a locked group whose fingerprints may have changed, with recomputed counts and a new `row_version`."""
+    condition = Q(fingerprint__in=[])  # Matches nothing, for a group without fingerprints.
     for fingerprint, version in group.fingerprints.values_list("fingerprint", "version"):
         condition |= Q(fingerprint=fingerprint, version=version)
     counts = GroupCount.objects.filter(condition).aggregate(

@@ -1,4 +1,11 @@
-"""Roll up pending deltas into group and subject counts, and create missing groups. See `counts.sql`."""
+"""Keep the letter counts of groups and subjects up to date, and create the groups of new fingerprints.
+
+When letters change, triggers insert *deltas* (pending changes to a count), so that writers never wait for a shared
+counter row. The *roll-up* periodically adds the deltas to the stored counts, and creates a group for each new
+fingerprint. Its SQL is in `lifecycle/sql/triage/counts.sql`.
+
+SQL creates a group without a title. `describe_new_groups` then derives the title from the group's sample letter.
+"""
 
 import time
 from collections.abc import Sequence
@@ -27,11 +34,12 @@ from queues.db import execute, fetch_value
 DELTA_BATCH_SIZE = 20_000
 DESCRIBE_BATCH_SIZE = 200
 DESCRIBE_SECONDS = 5
-"""Hostile errors are slow to mask, and must not keep the next roll-up waiting."""
+"""The time limit for giving new groups their titles. An error text can be crafted to be slow to mask."""
 TREND_RETENTION = timedelta(days=90)
 MINUTE_RETENTION = timedelta(hours=25)
 NEW_GROUP_PERIOD = timedelta(hours=24)
 
+# For `find_newest_work`: selects the group of the letter `l`, if that group has no title yet.
 _UNTITLED_SQL = """
 SELECT f.group_id FROM deadletters_group_fingerprints f
  WHERE (f.fingerprint, f.version) = (l.error_fingerprint, l.error_fingerprint_version)
@@ -57,24 +65,30 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
         while total < limit:
             applied = fetch_value(sql, params)
             total += applied
-            if applied < DELTA_BATCH_SIZE:  # While letters keep arriving, a batch may never be empty.
+            if applied < DELTA_BATCH_SIZE:  # Do not wait for an empty batch, because new deltas may keep arriving.
                 break
     describe_new_groups()
     return total
 
 
 def describe_new_groups() -> int:
-    """Describe one batch of groups that have no title yet, within `DESCRIBE_SECONDS`. Return their number."""
+    """Give one batch of new groups their titles and descriptions, and return the number of groups that got them.
+
+    Stops after about `DESCRIBE_SECONDS`, so that the next roll-up is not delayed.
+    """
     deadline = time.monotonic() + DESCRIBE_SECONDS
     untitled = FailureGroup.objects.filter(title="")
     group_ids = list(untitled.values_list("pk", flat=True)[:DESCRIBE_BATCH_SIZE])
     if not group_ids:
         return 0
-    if len(group_ids) == DESCRIBE_BATCH_SIZE:  # An alert waits for the title.
+    # A group's alert waits for its title. If there is a backlog, start with the groups of each source's newest letters,
+    # so that one busy source does not delay the alerts of the others.
+    if len(group_ids) == DESCRIBE_BATCH_SIZE:
         newest_ids = find_newest_work(_UNTITLED_SQL, DESCRIBE_BATCH_SIZE)
         group_ids = list(dict.fromkeys([*newest_ids, *group_ids]))[:DESCRIBE_BATCH_SIZE]
     search.index_samples(group_ids, deadline)
-    # The sample of a remaining group may be indexed already, gone or unreadable.
+    # Indexing a sample letter for search also describes its group. That misses the groups whose sample was already
+    # indexed, has been deleted or is unreadable, so describe those here.
     remaining = untitled.filter(pk__in=group_ids)
     described = len(group_ids) - remaining.count()
     with transaction.atomic():
@@ -94,14 +108,23 @@ def describe_group(group: FailureGroup) -> None:
 
 
 def replace_samples(group_ids: Sequence[UUID]) -> None:
-    """Replace the text that these groups have copied from purged letters. See `samples.sql`."""
+    """Give each of these groups a new sample letter if its sample has been deleted.
+
+    A group copies text from its sample letter, and that text must not outlive the letter. A group without letters gets
+    neutral text instead. See `lifecycle/sql/triage/samples.sql`.
+    """
     execute("SELECT deadletters_replace_samples(%s)", [list(group_ids)])
 
 
 def cleanup() -> None:
-    """Delete expired trend data, replace the samples that purges missed, and mark older new groups as ongoing."""
+    """Do the periodic maintenance of groups.
+
+    This deletes expired trend data, replaces sample letters that have been deleted, and changes the state of groups
+    from new to ongoing after `NEW_GROUP_PERIOD`.
+    """
     sample = DeadLetter.objects.filter(pk=OuterRef("sample_letter_id"))
     outdated = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False).values_list("pk", flat=True)
+    # The snapshots of merged groups also contain text from sample letters.
     merge_targets = GroupAlias.objects.values_list("group", flat=True).distinct()
     replace_samples([*outdated[:DELTA_BATCH_SIZE], *merge_targets])
     for model in (GroupHour, HourlyTotal):

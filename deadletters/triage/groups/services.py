@@ -1,4 +1,8 @@
-"""Triage a failure group. Used by the dashboard, the admin and the CLI."""
+"""Change the triage of a failure group: its state, owner, ticket, runbook, hold or mute.
+
+A user's permissions can be limited to some sources, while a group can have letters from several. A hold or mute
+therefore stores the sources that it covers, in `held_sources` or `muted_sources`. None stands for every source.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -36,18 +40,18 @@ def change_group(
     Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
     A hold reaches the first batch of letters immediately and the rest in the background.
 
-    Letters of other sources can join the group later. So if the user's permissions are limited, a hold or mute
-    covers only the sources that they have now. Repeating a decision extends it to the user's sources.
+    Letters of other sources can join the group later. So if the user's permissions are limited to some sources, a hold
+    or mute covers only those sources. Repeating an existing hold or mute adds the user's sources to it.
 
     Args:
         group_id: The group to change.
-        user: Needs the triage permission for all sources of the group's letters, except to end a decision that covers
-            only their own.
+        user: Needs the triage permission for all sources of the group's letters, except to end a hold or mute that
+            covers only the user's own sources. Releasing a hold also needs the recover permission.
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.
         row_version: The version that the user saw, or None to skip the check.
-        open_count: The number of open letters that the user saw. New failures do not change the row version, but a
-            group that has more open letters than this is not resolved.
+        open_count: The number of open letters that the user saw, or None to skip the check. Resolving a group that
+            now has more raises `StaleChange`. `row_version` cannot detect this, because new failures do not change it.
 
     Raises:
         PermissionDenied: The user lacks a permission.
@@ -87,10 +91,12 @@ def change_group(
 
 
 def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGroup:
+    """Lock and return a group, with the locks that these changes need."""
     changes_hold = "operator_disposition" in changes
     if changes_hold and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
-        regrouping.lock_grouping()  # More than one group may be locked.
-    # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
+        regrouping.lock_grouping()  # The hold may spread to sibling groups, which will be locked too.
+    # A change of the hold takes FOR UPDATE, which waits for the runs that are sending the group's letters (see
+    # `recovery.store.lock_groups`). Other changes take the weaker FOR NO KEY UPDATE.
     return FailureGroup.objects.select_for_update(no_key=not changes_hold).get(pk=group_id)
 
 
@@ -105,7 +111,10 @@ def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
 
 
 def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, Any]:
-    """Return the changed fields with their timestamps, and with the sources that a new hold or mute covers."""
+    """Return the column values for saving a change, including timestamps and the sources of a new hold or mute.
+
+    `sources` are the sources that the user may triage, or None for every source.
+    """
     values = {**changed.after, "row_version": F("row_version") + 1}
     if changed.after.get("muted_until"):
         values["muted_sources"] = sources
@@ -116,14 +125,17 @@ def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, An
         values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
         values["held_sources"] = sources
         values["held_with"] = []
-    elif "held_sources" in changed.after:
+    elif "held_sources" in changed.after:  # An existing hold is extended to more sources.
         values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
         values["held_with"] = []
     return values
 
 
 def _extend_hold_and_mute(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
-    """Return the sources of each hold or mute that `values` repeats, with the user's sources added."""
+    """Return the new `held_sources` or `muted_sources` if `values` repeats the group's existing hold or mute.
+
+    Each returned list has the sources that were already covered, plus those that the user may triage.
+    """
     sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
     extended = {}
     if group.is_held and values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
@@ -134,6 +146,7 @@ def _extend_hold_and_mute(user: Any, group: FailureGroup, values: Mapping[str, A
 
 
 def _authorize_release(user: Any, group: FailureGroup, changed: ChangeSet) -> None:
+    """Require the recover permission if the change releases the group, because policies may then send its letters."""
     if changed.after.get("operator_disposition") == Disposition.NONE:
         log.authorize(user, permissions.RECOVER, sources=list_released_sources(group))
 
@@ -154,7 +167,10 @@ def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> N
 
 
 def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
-    """Return True if the changes only end a hold or mute that covers no other sources than the user's."""
+    """Return True if `changes` only releases or unmutes the group, and the user may triage every source affected.
+
+    The affected sources are those that the hold or mute covers. The group may have letters from other sources too.
+    """
     sources = get_allowed_sources(user, permissions.TRIAGE)
     if changes == {"operator_disposition": Disposition.NONE}:
         return group.is_held and sources.covers(group.held_sources)

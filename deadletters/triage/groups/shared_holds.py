@@ -1,8 +1,15 @@
-"""Extend a group's hold to the groups that an edit of its failing line creates.
+"""Keep an error held when a deploy edits its failing line, which gives the error a new fingerprint and a new group.
 
-Their fingerprints have the same `site`. So do those of other lines of the function, which cannot be told from an edit
-when they first fail. A group that appears during the hold is therefore always held, but an existing one only if it has
-recently replaced the held group.
+The old and the new fingerprint have the same `site`, a hash that leaves out the failing line. Groups with the same site
+are *siblings*. A sibling that is held only because another group is held is a *follower* of that group, and lists the
+group in its `held_with`. Releasing the group releases its followers.
+
+A sibling may also be a different line of the same function, which looks the same as an edit when it first fails. So
+there are two rules:
+
+- A sibling that first appears during the hold is always held. `refingerprint` applies this rule.
+- A sibling that already exists is held only if it seems to have replaced the held group: it appeared later than that
+  group, within the last `DEPLOYMENT_PERIOD`, and the two have never failed on the same build.
 """
 
 from datetime import timedelta
@@ -19,7 +26,7 @@ from deadletters.triage.groups.queries import lookup
 from queues.store.controls import database_now
 
 DEPLOYMENT_PERIOD = timedelta(hours=24)
-"""How long after its first failure a group can still be taken for an edit of another."""
+"""How long after its first failure a group can still be treated as the result of editing another group's line."""
 
 
 def select_siblings(group: FailureGroup) -> QuerySet[FailureGroup]:
@@ -29,18 +36,22 @@ def select_siblings(group: FailureGroup) -> QuerySet[FailureGroup]:
 
 
 def select_followers(group: FailureGroup) -> QuerySet[FailureGroup]:
-    """Return the groups that are held until this one is released."""
+    """Return the groups that are held only because they share the hold of `group`, or of a group merged into it."""
     held = FailureGroup.objects.filter(operator_disposition=Disposition.HOLD_INDEFINITELY)
     return held.filter(held_with__overlap=[group.pk, *group.aliases.values_list("pk", flat=True)])
 
 
 def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> None:
-    """Hold a locked group until `holder` is released. A hold of its own only gains the sources, and does not end."""
+    """Hold `group`, which must be locked, until the group `holder` is released.
+
+    The hold covers the same sources as the hold of `holder`. If an operator has already held `group` itself, that hold
+    is extended to those sources, and does not end when `holder` is released.
+    """
     already_held = group.held_sources if group.is_held else []
     sources = combine_sources(holder.held_sources, already_held)
     has_own_hold = group.is_held and not group.held_with
     if not has_own_hold:
-        leader_ids = holder.held_with or [holder.pk]
+        leader_ids = holder.held_with or [holder.pk]  # If `holder` is a follower, follow the same groups.
         group.held_with = sorted({*group.held_with, *leader_ids} - {group.pk})
     if not group.is_held or sources != group.held_sources:
         group.state = GroupState.HELD
@@ -51,7 +62,12 @@ def hold_with(group: FailureGroup, holder: FailureGroup, actor: log.Actor) -> No
 
 
 def update_followers(group: FailureGroup, actor: log.Actor) -> None:
-    """Pass on a group's new, extended or ended hold."""
+    """Apply a change of `group`'s hold to the other groups that fail with the same error in the same function.
+
+    If `group` is held, the groups that follow its hold are updated, and so is any recent group that seems to be an edit
+    of its failing line. If `group` was released, its followers are released, unless they also follow another held
+    group.
+    """
     for follower in select_followers(group).order_by("pk").select_for_update():
         if group.is_held:
             hold_with(follower, group, actor)
@@ -67,11 +83,13 @@ def update_followers(group: FailureGroup, actor: log.Actor) -> None:
     if group.is_held:
         later = select_siblings(group).filter(first_seen_at__gt=group.first_seen_at)
         for sibling in later.filter(first_seen_at__gt=Now() - DEPLOYMENT_PERIOD).select_for_update():
-            if _get_builds(group).isdisjoint(_get_builds(sibling)):  # Two lines that fail on one build are no edit.
+            # If both groups have failed on the same build, they are two different lines, not an edit.
+            if _get_builds(group).isdisjoint(_get_builds(sibling)):
                 hold_with(sibling, group, actor)
 
 
 def _set_disposition(group: FailureGroup, disposition: Disposition, actor: log.Actor) -> None:
+    """Save a follower as held or released, start applying the change to its letters, and write the audit entry."""
     before = {"operator_disposition": int(group.operator_disposition)}
     after = {"operator_disposition": int(disposition)}
     group.operator_disposition = disposition
@@ -83,5 +101,6 @@ def _set_disposition(group: FailureGroup, disposition: Disposition, actor: log.A
 
 
 def _get_builds(group: FailureGroup) -> set[str]:
+    """Return the names of the builds on which a group has failed, according to its hourly counts."""
     hours = GroupHour.objects.filter(fingerprint__in=group.fingerprints.values("fingerprint"), occurrence_count__gt=0)
     return set(hours.values_list("generation", flat=True).distinct())

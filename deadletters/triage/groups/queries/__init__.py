@@ -1,1 +1,7 @@
-"""Read-only queries for the group pages. Their cost does not depend on the number of letters."""
+"""Read-only queries for the group pages. Their cost does not depend on the number of letters.
+
+Start with `listing`, which selects a page of groups, and `group_rows`, which adds the figures of each group.
+
+A `source` argument is a source's name as stored in `DeadLetter.source_table`. Unless a function says otherwise, None
+means all sources. The parent package defines the other terms, such as *delta*, *roll-up* and *share*.
+"""

@@ -1,8 +1,10 @@
-"""Exact counts for groups and subjects.
+"""Exact counts of the letters and failures in groups.
 
-Each function reads the rolled-up counts and the pending deltas in one statement, so a concurrent roll-up cannot
-cause a letter to be missed or counted twice. Counts of zero are omitted. A `source` is a stored name, or None for
-all sources.
+A count has two parts: the stored total, and the pending changes (*deltas*) that the periodic roll-up has not yet added
+to it. Each function reads both in one statement, so a concurrent roll-up cannot cause a letter to be missed or counted
+twice. The views `deadletters_group_counters` and `deadletters_group_totals` include both parts.
+
+Counts of zero are omitted. A `source` argument is a value of `DeadLetter.source_table`, or None for all sources.
 """
 
 from collections import Counter
@@ -31,7 +33,10 @@ class LetterCounts:
 
     @property
     def sources(self) -> list[str] | None:
-        """The sources for which a user needs a permission to change the group. None, for all, if it has no letters."""
+        """The sources of the group's letters, for permission checks.
+
+        For a group without letters this is None, which means that a user needs the permission for every source.
+        """
         return list(self.by_source) or None
 
     @property
@@ -40,7 +45,7 @@ class LetterCounts:
 
 
 class FailureCount(NamedTuple):
-    """The number of dead-letterings on one build, in the hour or minute that starts at `at`."""
+    """The number of failures on one build (`generation`), in the hour or minute that starts at `at`."""
 
     at: datetime
     generation: str
@@ -77,7 +82,7 @@ def count_similar_letters(letter: DeadLetter) -> int:
 def get_hourly_counts(
     group_ids: Sequence[UUID], since: datetime, source: str | None = None
 ) -> Mapping[UUID, Sequence[FailureCount]]:
-    """Return the hourly counts of each group, oldest first."""
+    """Return the failures of each group by hour and build, from `since` on, oldest first."""
     rows = fetch_all(
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
@@ -104,9 +109,10 @@ def get_hourly_counts(
 def get_history(
     *, since: datetime, minutes_since: datetime, group_id: UUID | None = None, source: str | None = None
 ) -> Sequence[FailureCount]:
-    """Return the counts of a group, or of all groups combined, oldest first.
+    """Return the failures of one group over time, oldest first. Without `group_id`, all groups are combined.
 
-    They are by hour from `since`, and by minute from `minutes_since`. Minutes are stored only for 25 hours.
+    There is one count for each hour and build from `since` until `minutes_since`, and one for each minute and build
+    after that. `minutes_since` must be within the last 25 hours, because counts by minute are kept no longer.
     """
     hours, minutes = "deadletters_hourly_totals", "deadletters_minute_totals"
     in_group = "true"
@@ -131,6 +137,6 @@ def get_history(
          GROUP BY at, generation HAVING sum(occurrence_count) > 0 ORDER BY at, generation
     """  # noqa: S608 - built from constants
     params = {"since": since, "minutes_since": minutes_since, "group_id": group_id, "source": source}
-    # There can be thousands of rows, and Django parses a timestamp ten times as slowly as a number.
+    # Times are selected as seconds: there can be thousands of rows, and a number parses ten times as fast.
     rows = fetch_all(sql, params)
     return [FailureCount(datetime.fromtimestamp(row.seconds, UTC), row.generation, row.failures) for row in rows]

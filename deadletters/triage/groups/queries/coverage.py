@@ -1,4 +1,4 @@
-"""Find the policies that recover a group's tasks, and the tasks that no policy recovers."""
+"""Find out which automatic policies recover a group's tasks, and whether any task has no such policy."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -8,6 +8,8 @@ from uuid import UUID
 from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
 from queues.db import fetch_all, uuid_array
 
+# `deadletters_get_facts` returns the columns that determine a letter's policy. The letters are grouped by these facts,
+# so that the policies are evaluated once for each combination. `policy_id` is NULL if no automatic policy applies.
 _POLICIES_SQL = """
 SELECT k.source_table AS source, left(k.message_type, %(max_length)s) AS task,
        p.id AS policy_id, p.name AS policy_name, p.source AS policy_source
@@ -23,7 +25,10 @@ SELECT k.source_table AS source, left(k.message_type, %(max_length)s) AS task,
 
 
 class CoveringPolicy(NamedTuple):
-    """An automatic policy and the group's tasks that it recovers. `sources` is None if it applies to all."""
+    """An automatic policy, with the names of the tasks that it recovers among the examined letters.
+
+    `sources` has the source to which the policy is limited, or is None if the policy applies to every source.
+    """
 
     id: int
     name: str
@@ -32,12 +37,19 @@ class CoveringPolicy(NamedTuple):
 
 
 class UncoveredTask(NamedTuple):
+    """A task that no automatic policy recovers."""
+
     source: str
     name: str
 
 
 class Coverage(NamedTuple):
-    """The policies, and the task without one that failed last. No name is masked."""
+    """The automatic policies that apply to a set of letters. The names in it are not masked.
+
+    Attributes:
+        policies: The policies that match at least one of the letters.
+        uncovered: The most recently failed task that no automatic policy matches, or None if there is no such task.
+    """
 
     policies: Sequence[CoveringPolicy]
     uncovered: UncoveredTask | None

@@ -1,4 +1,4 @@
-"""Find the letter from which the form of a new policy or alert rule is filled in."""
+"""Find an example letter of a group, whose values prefill the form for a new policy or alert rule."""
 
 from django.core.exceptions import ValidationError
 from django.http import QueryDict
@@ -13,7 +13,11 @@ from queues.masking.text import mask_text
 
 
 def find_example(query: QueryDict, allowed: AllowedSources) -> DeadLetter | None:
-    """Return the newest allowed letter that `group`, `source` and `type` select, if a form can name it."""
+    """Return the newest letter that matches the `group`, `source` and `type` parameters of a URL.
+
+    Only letters from the `allowed` sources are considered. The result is None if the parameters are invalid, `group` is
+    missing or no letter matches. It is also None if the letter's type or source cannot safely be put into a form.
+    """
     try:
         filters = LetterFilter.parse({name: query.get(name, "") for name in ("group", "source", "type")})
     except ValidationError:

@@ -1,4 +1,4 @@
-"""Build the rows of the group list with a fixed number of queries."""
+"""Build the rows of the group list, each a group with its counts and trend, in a fixed number of queries."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -21,6 +21,7 @@ TREND_HOURS = 24
 NOTE_LENGTH = 120
 FAILED_AGAIN_CAP = 1_000
 
+# Counts each group's open letters that have failed more than once, reading at most `cap` letters for each fingerprint.
 _COUNT_FAILED_AGAIN = f"""
 SELECT f.group_id, count(*)
   FROM deadletters_group_fingerprints f
@@ -41,17 +42,20 @@ class GroupRow:
 
     Attributes:
         note: The masked beginning of the newest note.
-        types: The message types of the letters, most recently seen first, or else the sample's. Not masked.
-        source_types: The same types with their sources.
+        types: The message types of the letters, most recently seen first. If there are no letters, the type of the
+            group's sample letter. Not masked.
+        source_types: The letters' types again, each with its source and the times at which it was seen.
         by_status: Letter counts by recovery status.
         source: The only source that is counted, or None for all.
         all_sources: The letter counts of the whole group.
-        first_seen_at: None, like `last_seen_at`, if the group has never had a letter from the source.
+        first_seen_at, last_seen_at: The times of the first and last failure. None if `source` never failed here.
         hours: Failures in each of the last `TREND_HOURS` hours, oldest first.
         is_unread: The group appeared or regressed after the user's previous visit.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
         active_run_id: The group's newest started or scheduled recovery run.
-        share: Its letters that need attention, or else the automatic ones, or the rest. Only `add_shares` sets it.
+        share: The part of the group's unfinished letters that the row highlights. These are the letters that need
+            attention or, if there are none, those being recovered, or else the suspended (held, muted or paused)
+            ones. None until `add_shares` sets it.
     """
 
     group: FailureGroup
@@ -92,7 +96,10 @@ class GroupRow:
 
     @property
     def has_state(self) -> bool:
-        """False if the group is held only for other sources than the one that is counted."""
+        """Whether the row should show the group's state.
+
+        False if the state is "held", but the hold covers only other sources than the one that this row counts.
+        """
         covered = self.group.held_sources if self.group.state == GroupState.HELD else None
         return not self.source or covered is None or self.source in covered
 
@@ -111,7 +118,7 @@ def build_rows(
     """Return a row for each group.
 
     Args:
-        groups: The groups. Only those from `lookup.get_groups_with_notes` get a note.
+        groups: The groups. A row has a `note` only if its group was loaded by `lookup.get_groups_with_notes`.
         now: The end of the trend.
         previous_visit: The time of the user's previous visit. If None, no group is unread.
         source: The stored name of the only source to count, or None for all.
@@ -172,7 +179,12 @@ def build_rows(
 
 
 def add_shares(rows: Sequence[GroupRow], *, now: datetime, source: str | None) -> Sequence[GroupRow]:
-    """Return the rows with their `share`, or without it if that takes too long."""
+    """Return the rows with `share` set to the most urgent part of each group's unfinished letters.
+
+    The parts (*shares*), most urgent first, are the letters that need attention, those that are being recovered, and
+    those that are suspended (held, muted or paused). `share` stays None if a group has no unfinished letters, or if the
+    query fails or times out.
+    """
     group_ids = [row.group.pk for row in rows]
     shares = load_section("shares", lambda: count_shares(group_ids, source=source, now=now)).value or {}
     rows_with_shares = []

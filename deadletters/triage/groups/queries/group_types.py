@@ -1,4 +1,11 @@
-"""Find the message types in groups. A shared helper, a custom key or a merge puts several into one group."""
+"""Find the message types of a group's letters, and the groups that have a given type.
+
+A group can have several types: different tasks may fail in the same helper function or set the same custom fingerprint,
+and users can merge groups.
+
+The queries are written to use the index `wh_dead_letters_group_types`. It sorts each fingerprint's letters by *type
+key* (the first `TYPE_PREFIX` characters of the message type), then by source, and then by time.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -15,9 +22,11 @@ from deadletters.triage.groups.queries.message_types import MAX_TYPE_LENGTH
 from queues.db import as_dict, fetch_all
 
 MAX_TYPES = 200
-"""The pairs of a type and a source that are read for each fingerprint."""
+"""The maximum number of (type, source) pairs that are read for each fingerprint."""
 
-# A loose scan of the index wh_dead_letters_group_types: two lookups for each type and source.
+# `_LIST_TYPES` is a skip scan, which makes two index lookups for each (type, source) pair instead of reading all
+# letters. `scan` jumps to the oldest letter of the next pair: the next source of the same type, or else the next type.
+# `newest` then looks up the newest letter of each pair.
 _KEY = f'left(l.message_type, {TYPE_PREFIX}) COLLATE "C"'
 _LETTERS = "wh_dead_letters l WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version"
 _NEXT = f"SELECT {_KEY} AS key, l.source_table, l.dead_lettered_at, l.first_dead_lettered_at FROM {_LETTERS}"  # noqa: S608
@@ -47,7 +56,10 @@ SELECT f.group_id, newest.name, t.source_table AS source, t.first_dead_lettered_
 
 
 class GroupType(NamedTuple):
-    """The letters of one type and source that have one fingerprint. `name` is not masked."""
+    """A message type that occurs in a group, with the times of its first and last failure. `name` is not masked.
+
+    There is one instance for each combination of type, source and fingerprint.
+    """
 
     name: str
     source: str
@@ -56,7 +68,11 @@ class GroupType(NamedTuple):
 
 
 def list_types(group_ids: Sequence[UUID], *, prefix: str = "", source: str = "") -> Mapping[UUID, list[GroupType]]:
-    """Return each group's types that start with `prefix`, most recently seen first. A name can repeat."""
+    """Return the message types of each group, most recently seen first.
+
+    A type appears once for each source and fingerprint that has it. `prefix` selects only the types that start with it,
+    and `source` only the types of one source. For both, "" means no restriction.
+    """
     types = defaultdict(list)
     params = {"group_ids": list(group_ids), "prefix": prefix, "source": source, "limit": MAX_TYPES}
     for row in fetch_all(_LIST_TYPES, params):
@@ -65,23 +81,33 @@ def list_types(group_ids: Sequence[UUID], *, prefix: str = "", source: str = "")
 
 
 def select_letters(source: str | None = None) -> QuerySet[Any]:
-    """Return the letters of a source, or of all. Compare their `type_key` to use the index of each group's types."""
+    """Return the letters of `source`, or all letters, with the alias `type_key` for the start of the message type.
+
+    Filter on `type_key`, and not only on `message_type`, so that the index `wh_dead_letters_group_types` is used.
+    """
     letters = DeadLetter.objects.alias(type_key=Collate(Left("message_type", TYPE_PREFIX), "C"))
     return letters.filter(source_table=source) if source else letters
 
 
 def has_any(letters: QuerySet[Any]) -> Q:
-    """Return the condition that a group has one of these letters, from `select_letters` and filtered by `type_key`."""
+    """Return a condition on `FailureGroup` that matches the groups that contain any of `letters`.
+
+    `letters` must come from `select_letters`, and be filtered on `type_key`.
+    """
     fingerprint = OuterRef("fingerprint")
-    # Only the index of the groups' types fits this ordering.
     letters = letters.filter(error_fingerprint=fingerprint, error_fingerprint_version=OuterRef("version"))
+    # The ordering makes the planner choose `wh_dead_letters_group_types`, the only index that provides it.
     first = Subquery(letters.order_by("type_key", "source_table").values("source_table")[:1])
     return Q(Exists(GroupFingerprint.objects.alias(first=first).filter(group=OuterRef("pk"), first__isnull=False)))
 
 
 def has_type(name: str, source: str | None) -> Q:
-    """Return the condition that a group has a letter of a type. A group without letters keeps its sample's type."""
+    """Return a condition on `FailureGroup` that matches the groups with a letter of the message type `name`.
+
+    A group that has no letters left matches if its own `message_type`, copied from its sample letter, is `name`.
+    """
     key = name[:TYPE_PREFIX]
-    # A range, because the planner drops a column from the ordering if it is compared for equality.
+    # A range stands in for equality. With equality, the planner would drop `type_key` from the ordering in `has_any`,
+    # and could then choose another index.
     letters = select_letters(source).filter(type_key__range=(key, key), message_type=name)
     return has_any(letters) | Q(letters=0, message_type=name)

@@ -1,4 +1,14 @@
-"""Filter, sort and paginate the group list."""
+"""Filter, sort and paginate the group list.
+
+`get_page` first ranks the matching groups, which gives a cursor (sort value and group ID) for each, and then builds the
+rows of one page. There are three ways to rank:
+
+- By time, with a plain query on the groups.
+- By a count, in `rank_by_count`. The count stored on a group lags behind, so the query adds the pending changes
+  (*deltas*) that the periodic roll-up has not applied yet.
+- Within one source, in `rank_in_source`. A group stores the times and counts of all its sources combined, so the query
+  computes them for the one source.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -29,6 +39,7 @@ MAX_SUGGESTIONS = 50
 _INDEXED_SORTS = ("last_seen", "open")
 _TIME_SORTS = {"last_seen": "last_seen_at", "first_seen": "first_seen_at"}
 
+# The failures of each fingerprint from `since` on, including pending deltas.
 _RECENT_FAILURES = """
 SELECT fingerprint, version, occurrence_count AS n FROM (
     SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_hours WHERE hour >= %(since)s
@@ -36,7 +47,8 @@ SELECT fingerprint, version, occurrence_count AS n FROM (
     SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_deltas WHERE minute >= %(since)s
 ) failures
 """
-# For each order: the count stored on the group, and a query for the amounts to add to it.
+# For each sort order, the values of `stored` and `additions` in `_RANK_BY_COUNT`: the count that is stored on the
+# group, and a query for the amounts to add to that count.
 _COUNT_SORTS = {
     "open": (
         "g.open_letters",
@@ -47,7 +59,8 @@ _COUNT_SORTS = {
     "rate": ("0::bigint", _RECENT_FAILURES),
 }
 
-# Groups without additions are selected separately, so that an index can return them in order.
+# Returns a page of (group ID, exact count), highest first. Groups without additions are selected separately, before the
+# UNION, so that an index on the stored count can return them in order.
 _RANK_BY_COUNT = """
 WITH additions AS MATERIALIZED (
     SELECT f.group_id, sum(a.n)::bigint AS n
@@ -67,7 +80,8 @@ SELECT g.group_id, {stored} + a.n FROM matching g JOIN additions a USING (group_
  ORDER BY n DESC, group_id DESC LIMIT %(limit)s
 """
 
-# For each order by count: a query for the amounts to add up for one source.
+# `_SOURCE_AMOUNTS` has, for each sort by count, a query for one source's amounts by fingerprint. `_SUM_BY_GROUP` adds
+# up those amounts by group, and becomes the `join` of `_RANK_IN_SOURCE`.
 _SOURCE_LETTERS = "SELECT fingerprint, version, n FROM deadletters_group_totals WHERE source_table = %(source)s"
 _SOURCE_AMOUNTS = {
     "open": f"{_SOURCE_LETTERS} AND recovery_status = {RecoveryStatus.PENDING}",
@@ -88,9 +102,10 @@ SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () AS total FROM
 
 def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | None = None) -> CursorPage[GroupRow]:
     """Return one page of matching groups. `previous_visit` is the time of the user's previous visit."""
-    if filters.names_secret:
+    if filters.names_secret:  # A match would confirm a guess at a masked value.
         return CursorPage(rows=[], total=0)
     groups = _filter_groups(filters, now)
+    # If no index supports the filter or the sort order, search only the `SCAN_LIMIT` most recently seen groups.
     truncated = False
     source = filters.source_table
     has_group_terms = not replace(filters, source="").is_empty
@@ -130,7 +145,10 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
 def _rank_across_sources(
     groups: QuerySet[FailureGroup], filters: GroupFilter, *, now: datetime, truncated: bool
 ) -> Sequence[Cursor | CountCursor]:
-    """Return the cursors of a page of `groups`, and one more if there is a next page."""
+    """Sort `groups` by their times or counts over all sources, and return the cursors of one page.
+
+    If there is a next page, the result has one extra cursor. `truncated` says that `groups` is limited to `SCAN_LIMIT`.
+    """
     limit = filters.size + 1
     if column := _TIME_SORTS.get(filters.sort):
         if isinstance(filters.after, Cursor):
@@ -176,7 +194,9 @@ def rank_in_source(
     group_ids: list[UUID] | None = None,
     after: Cursor | CountCursor | None = None,
 ) -> tuple[Sequence[Any], int]:
-    """Rank the groups of one source by its own letters, in any of `GROUP_SORTS`. See `rank_by_count`.
+    """Rank the groups that have had letters from `source`, by the times or counts of that source's letters alone.
+
+    `sort` is any of `GROUP_SORTS`. The other arguments are the same as for `rank_by_count`.
 
     Returns:
         The cursors of the highest-ranking groups, and the number of groups on all pages.
@@ -201,11 +221,15 @@ def rank_in_source(
 
 
 def _get_rate_start(now: datetime) -> datetime:
+    """Return the start of the previous hour, from which the "rate" sort order counts failures."""
     return now.replace(minute=0, second=0, microsecond=0) - timedelta(hours=1)
 
 
 def get_suggestions() -> Mapping[str, Sequence[str]]:
-    """Return the message "types" and "owners" of recent groups, except those that contain a secret."""
+    """Return suggestions for the filter form: the message "types" and the "owners" of recently seen groups.
+
+    A name that contains a secret is left out.
+    """
     newest = FailureGroup.objects.order_by("-last_seen_at")
     rows = newest.values_list("message_type", "owner", named=True)[:SUGGESTION_SAMPLE_SIZE]
     names_by_key: dict[str, set[str | None]] = {
@@ -232,7 +256,8 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     if term := search.fold(filters.q):
         by_fingerprint = GroupFingerprint.objects.filter(fingerprint=term).values("group_id")
         matches = Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
-        # The search text has only the type of the sample.
+        # `search_text` has only the type of the group's sample letter. If the term is the exact name of a message type,
+        # also match the groups in which any other letter has that type.
         of_type = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(prefix=filters.q)
         if mask_text(filters.q) == filters.q and of_type.exists():
             matches |= group_types.has_type(filters.q, filters.source_table)

@@ -16,7 +16,7 @@ FingerprintKey = tuple[str, int]
 """A fingerprint and its version."""
 
 MAX_FINGERPRINTS = 50
-"""The most fingerprints that a group can have. Listing a group's letters takes one index scan for each."""
+"""The maximum number of fingerprints in a group. Listing a group's letters takes one index scan per fingerprint."""
 
 
 def get_group(group_id: UUID) -> FailureGroup:
@@ -36,12 +36,15 @@ def get_groups_by_id(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
 
 
 def list_ids(group: FailureGroup) -> list[UUID]:
-    """Return the ID of a group from `get_group`, and those of the groups that were merged into it."""
+    """Return a group's ID and the IDs of the groups that were merged into it. `group` must come from `get_group`."""
     return [group.pk, *group.merged_ids]  # type: ignore[attr-defined]
 
 
 def get_by_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
-    """Return a fingerprint's group, or None before the roll-up has created it. `version` defaults to the highest."""
+    """Return the group of a fingerprint, or None if the periodic roll-up has not created the group yet.
+
+    Without `version`, the highest version of the fingerprint is used.
+    """
     rows = GroupFingerprint.objects.filter(fingerprint=fingerprint).select_related("group")
     if version is not None:
         rows = rows.filter(version=version)
@@ -69,7 +72,10 @@ def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
 
 
 def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
-    """Return a partial, read-only copy of a letter that illustrates a group, or None if it has been purged."""
+    """Return a group's sample letter for display, or None if the letter has been deleted.
+
+    Do not save the instance. It has only a few fields, and only the start of the error text, with secrets hidden.
+    """
     letters = DeadLetter.objects.filter(pk__in=[letter_id])
     fields = (
         "dead_letter_id",
@@ -88,7 +94,11 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
 
 
 def count_new(since: datetime, cap: int, source: str | None = None) -> int:
-    """Count the untriaged groups, or a source's groups, that appeared or regressed after `since`, up to `cap` + 1."""
+    """Count the groups that appeared or regressed after `since`, up to `cap` + 1.
+
+    Without `source`, only groups that are still in the state new or regressed count. With `source`, a group counts if
+    that source first failed in it, or regressed in it, after `since`.
+    """
     if source:
         changes = sources.get_changes(source, since, limit=cap + 1)
         return len({*changes.new, *changes.regressed})

@@ -1,4 +1,11 @@
-"""Count letters by message type. No counter stores this, so each count has a bound, which the page reports."""
+"""List the message types that have letters, with the number of letters of each type.
+
+No stored counter has these numbers, so the letters themselves are counted, up to a limit. `TypePage` says which limits
+were reached. There are two methods:
+
+- With a source filter, one query counts the source's newest `SCAN_LIMIT` letters by type.
+- Without a source filter, one query lists the types, and a second counts up to `COUNT_CAP` letters of each.
+"""
 
 import time
 from collections.abc import Iterable
@@ -27,14 +34,17 @@ MAX_TYPES = 2_000
 MAX_RANKED_TYPES = 100
 """The number of most recently seen types that can be sorted by count, without a source filter."""
 MAX_TYPE_LENGTH = 5_000
-"""Characters that are read of a message type. Far fewer are shown, but a truncated secret may not be recognised."""
+"""How many characters of a message type are read.
+
+Far fewer are shown. The rest is read for masking, which may not recognise a secret that has been cut off.
+"""
 SEARCH_SECONDS = 2
-"""The time for masking the types that a search compares."""
+"""The time limit of a search, which has to mask the name of every type before comparing it."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class TypeRow:
-    """The letters of one message type. If `is_capped`, there are more than `total`."""
+    """A message type and the counts of its letters. If `is_capped` is true, there are more letters than `total`."""
 
     name: str
     last_seen: datetime
@@ -46,7 +56,10 @@ class TypeRow:
 
     @cached_property
     def filters(self) -> LetterFilter | None:
-        """The filter for exactly these letters, or None if there is none or its URL would reveal a secret."""
+        """The filter that lists exactly this row's letters, for a link.
+
+        None if a filter cannot express the type's name, or if the name has a secret that the URL would reveal.
+        """
         if not 0 < len(self.name) < TYPE_PREFIX or mask_text(self.name.strip()) != self.name:
             return None
         try:
@@ -55,6 +68,7 @@ class TypeRow:
             return None
 
     def get_position(self, sort: str) -> tuple[Any, UUID]:
+        """Return the row's sort key: the value of the attribute `sort`, and a hash of the name to break ties."""
         return getattr(self, sort), get_sort_key(self.name)
 
 
@@ -63,8 +77,8 @@ class TypePage(CursorPage[TypeRow]):
     """A page of message types. Each limit, including `scan_limit`, is None unless it was reached.
 
     Attributes:
-        count_cap: The most letters that were counted for one type.
-        type_limit: The most types that were sorted.
+        count_cap: The limit on the letters that were counted for each type.
+        type_limit: The limit on the types that were searched and sorted.
         is_late: The search ran out of time before it had compared every type.
     """
 
@@ -73,10 +87,11 @@ class TypePage(CursorPage[TypeRow]):
     is_late: bool = False
 
 
-# The index is used only if this expression is compared.
+# The index of message types is on this expression, so a query must compare exactly this expression to use the index.
 _PREFIX = f"left(l.message_type, {TYPE_PREFIX})"
 
-# A loose index scan: one lookup per type.
+# Returns each type's name and latest failure, newest first. This is a skip scan: `scan` jumps from one type to the next
+# with a single index lookup, instead of reading all letters.
 _LIST_TYPES = f"""
 WITH RECURSIVE scan AS (
     (SELECT {_PREFIX} AS prefix FROM wh_dead_letters l WHERE {_PREFIX} >= '' ORDER BY 1 LIMIT 1)
@@ -93,6 +108,7 @@ SELECT newest.*
  ORDER BY 2 DESC
 """  # noqa: S608 - built from constants
 
+# For each of the given types, counts the newest letters up to a limit, and finds the time of the oldest letter.
 _COUNT_TYPES = f"""
 SELECT t.prefix, counts.open, counts.total, oldest.dead_lettered_at
   FROM unnest(%s::text[]) t (prefix)
@@ -105,6 +121,8 @@ SELECT t.prefix, counts.open, counts.total, oldest.dead_lettered_at
         ORDER BY l.dead_lettered_at, l.dead_letter_id LIMIT 1) oldest
 """  # noqa: S608 - built from constants
 
+# Counts one source's newest letters by type. `scanned` is the number of letters that were read. The condition on
+# `EARLIEST_TIME` is always true, but PostgreSQL needs it to use the partial index `wh_dead_letters_newest`.
 _COUNT_IN_SOURCE = f"""
 SELECT name, max(dead_lettered_at) AS last_seen, min(dead_lettered_at) AS first_seen,
        count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
@@ -150,6 +168,7 @@ def get_page(filters: GroupFilter) -> TypePage:
 
 
 def _add_counts(rows: Iterable[TypeRow]) -> list[TypeRow]:
+    """Return the rows with their letter counts, up to `COUNT_CAP`, and the time of their oldest letter."""
     types = {row.name[:TYPE_PREFIX]: row for row in rows}
     return [
         replace(types[key], open=open_count, total=min(total, COUNT_CAP), is_capped=total > COUNT_CAP, first_seen=first)
@@ -167,9 +186,10 @@ def _select_page(rows: Iterable[TypeRow], filters: GroupFilter) -> list[TypeRow]
 
 
 def _search(rows: Iterable[TypeRow], term: str) -> tuple[list[TypeRow], bool]:
-    """Return the rows whose displayed name contains the term, and whether the time ran out.
+    """Return the rows whose displayed name contains `term`, and whether the search ran out of time.
 
-    Every name is masked first. Otherwise the time would show whether an original contains the term.
+    Every name is masked before it is compared. Masking only the names that contain the term would be faster, but the
+    response time would then reveal whether a secret contains the term.
     """
     if not term:
         return list(rows), False

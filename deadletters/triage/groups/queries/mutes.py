@@ -1,4 +1,8 @@
-"""Select muted groups. The rule is `deadletters_is_muted` in `restrictions.sql`."""
+"""Check whether groups are muted.
+
+A mute covers every source, or only the group's `muted_sources` if a user with limited permissions set it. The SQL
+function `deadletters_is_muted` in `restrictions.sql` implements this rule.
+"""
 
 from datetime import datetime
 
@@ -6,6 +10,7 @@ from django.db.models import BooleanField, Func, Value
 
 from deadletters.models import FailureGroup
 
+# The sources that have letters in a group, according to the stored counts. Django fills in the group's ID.
 _SOURCES = """ARRAY(
     SELECT c.source_table
       FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)
@@ -13,7 +18,10 @@ _SOURCES = """ARRAY(
 
 
 class IsFullyMuted(Func):
-    """True for a group whose mute covers `source` at `now`, or by default the sources of all its counted letters."""
+    """A query expression that is true for a group that is muted for `source` at the time `now`.
+
+    Without `source`, the mute must cover every source that has letters in the group.
+    """
 
     function = "deadletters_is_muted"
     output_field = BooleanField()

@@ -1,4 +1,8 @@
-"""Summarize what happens next to a group's unfinished letters."""
+"""Summarize what happens next to a group's unfinished (open, held or recovering) letters.
+
+`waits.count_waits` says why the letters wait, separately for each source and message type. This module combines the
+results that have the same reason, so that a page shows each reason once.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -11,7 +15,10 @@ from deadletters.triage.groups.queries.waits import GroupWait, count_waits
 
 @dataclass(frozen=True)
 class NextStep:
-    """The waits that differ only in source and type."""
+    """The letters of a group that wait for the same reason, whatever their source and message type.
+
+    `waits` has one `GroupWait` for each combination of source and type.
+    """
 
     waits: Sequence[GroupWait]
 
@@ -29,11 +36,16 @@ class NextStep:
 
     @property
     def until(self) -> datetime | None:
+        """The earliest known time at which any of the letters stops waiting, or None if no time is known."""
         return min((wait.until for wait in self.waits if wait.until), default=None)
 
 
 def list_next_steps(group_id: UUID, *, source: str | None, now: datetime) -> list[NextStep]:
-    """Return the steps that need attention, then the automatic ones, then the rest, each with the largest first."""
+    """Return the reasons why a group's unfinished letters wait, as one `NextStep` for each reason.
+
+    The steps that need attention come first, then the automatic ones, and then the rest. Within each of these parts,
+    the step with the most letters comes first.
+    """
     waits = count_waits([group_id], source=source, now=now)[group_id]
     by_reason = defaultdict(list)
     for wait in waits:

@@ -1,4 +1,9 @@
-"""The failure rates of a group's tasks, from the counts that workers report."""
+"""Compute how often the tasks of a group fail, as a percentage of all their calls.
+
+Letters show only the failures. The numbers of calls come from `TaskCount`, which has a row for each source, task and
+hour. Workers report these counts with their heartbeats, so the counts can be late or incomplete. `get_rates` compares
+them with the group's letters, and hides a rate or marks it as partial if they disagree.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -15,7 +20,7 @@ from queues.core.sources import OUTBOX, PERSPECTIVES
 
 MAX_TASKS = 5
 REPORT_DELAY = timedelta(minutes=1)
-"""Counts arrive with heartbeats, up to this long after their letters."""
+"""The longest delay between a failure's letter and the heartbeat that includes the failure in the counts."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,12 +28,13 @@ class TaskRate:
     """The final outcomes of one task in one source, from `since` until now.
 
     Attributes:
-        task: Not masked.
+        task: The name of the task. Not masked.
         failures: The calls that failed with any error, not only the group's.
-        incident_calls: The `calls` from the hour in which the group first appeared, like `incident_failures`.
+        incident_calls, incident_failures: The `calls` and `failures` since the hour in which the group first appeared.
+        logged_errors: The calls that logged an error, but returned normally.
         later_successes: A lower bound for the successes after the group's last failure.
-        is_partial: Calls may be missing. The source had workers that report no counts or too many task names, or the
-            group has more letters than there are `failures`.
+        is_partial: Calls may be missing. Either some of the source's workers report no counts, or the source has more
+            task names than are counted, or the group has more letters than there are `failures`.
     """
 
     source: str
@@ -48,24 +54,33 @@ class TaskRate:
 
     @property
     def incident_percent(self) -> str | None:
-        """The rate since the group first appeared, or None unless `percent` is diluted by earlier calls."""
+        """The failure rate since the group first appeared, or None if it would add nothing to `percent`.
+
+        It adds nothing if no call has failed since then, or if there were no earlier calls to dilute `percent`.
+        """
         is_diluted = self.incident_failures and self.incident_calls < self.calls
         return _format_percent(self.incident_failures, self.incident_calls) if is_diluted else None
 
 
 @dataclass(frozen=True)
 class GroupRates:
-    """The rates of a group's most recently seen tasks. `other_tasks` is the number of those that are not shown."""
+    """The failure rates of a group's most recently seen tasks. `other_tasks` counts the tasks that are left out."""
 
     tasks: Sequence[TaskRate]
     other_tasks: int
 
 
 def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now: datetime) -> GroupRates:
-    """Return the rates since `start`, or since the counts begin. Makes at most one query.
+    """Return the failure rates of up to `MAX_TASKS` of a group's most recently seen tasks. Makes at most one query.
 
-    `letters` are the group's newest. They name its perspectives, which are counted as a whole.
+    Args:
+        row: The group, with its message types and hourly failures.
+        letters: The group's newest letters. They reveal failures that the counts lack. They also provide the names of
+            perspectives, whose calls are counted by perspective instead of by message type.
+        start: The start of the period. A rate starts later if the task's counts do.
+        now: The end of the period.
     """
+    # Find when each (source, task) last failed. `keys` are the most recent of these pairs.
     sample = [
         (letter.dead_lettered_at, letter.source_table, letter.perspective_name or letter.message_type)
         for letter in letters
@@ -80,25 +95,31 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     keys = sorted(last_seen, key=lambda key: last_seen[key], reverse=True)[:MAX_TASKS]
     if not keys:
         return GroupRates([], 0)
-    # The group's own time includes purged letters, and those of the letters include failures that await the roll-up.
+    # Both times are needed: the group's time includes deleted letters, and the times of the tasks include letters that
+    # are too new to have updated the group.
     last_failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
 
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     retained_hours = task_counts.RETENTION // timedelta(hours=1)
     hours = [current_hour - timedelta(hours=age) for age in range(retained_hours)]
-    hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
+    # With a list of hours instead of a range, the index finds each row of a task directly.
+    hours = [hour for hour in hours if hour >= start]
+    # A source's counts are partial if a worker reports none, or if an hour has reached the limit on task names.
     sources_without_counts = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
     counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in keys})
-    counts = counts.exclude(source=OUTBOX)  # It is counted by destination.
+    counts = counts.exclude(source=OUTBOX)  # The outbox is counted by destination, not by message type.
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped_sources = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
+    # Count the successes after the group's last failure. If a `TaskCount` row began after that failure, all of its
+    # successes count. If the row itself reported a failure at or after that time, only the successes since then count.
     later_successes = Case(
         When(began_at__gt=last_failed_at, then="succeeded"),
         When(failure_reported_at__gte=last_failed_at, then="succeeded_since_failure"),
     )
     calls = F("succeeded") + F("failed") + F("logged_error")
     first_failed_at = row.first_seen_at or start
-    # A heartbeat's counts belong to the hour in which they began, which can be the hour before the first failure.
+    # A heartbeat's counts are stored under the hour in which the worker began to collect them. The group's first
+    # failure may therefore be in the row of the previous hour, which `is_carried_over` matches.
     hour_before = first_failed_at - timedelta(hours=1)
     is_carried_over = Q(hour__gt=hour_before - REPORT_DELAY, failure_reported_at__gte=first_failed_at)
     in_incident = Q(hour__gt=hour_before) | is_carried_over
@@ -125,9 +146,14 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         rate = rates.get(key)
         if not rate or not rate.calls:
             continue
+        # The task failed during the period, but its counts show no failure. They are late, or come from other workers,
+        # so the rate would mislead.
         if not rate.failures and last_seen[key] >= rate.since:
             continue
+        # Count the failures that the letters prove, and that should have been reported by now.
         known_failures = sum(rate.since <= at < reported_until and (source, task) == key for at, source, task in sample)
+        # If the group has only one task, the group's hourly failures are that task's. They reach further back than
+        # `letters`.
         if len(last_seen) == 1:
             trend = zip(hours, reversed(row.hours), strict=False)
             unreported = sum(at >= reported_until for at, _source, _task in sample)
@@ -138,7 +164,10 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
 
 
 def _format_percent(failures: int, calls: int) -> str:
-    """Return a rate without its sign. Only none is "0", and only all is "100"."""
+    """Format a failure rate as a percentage without the % sign, such as "12.5".
+
+    A rate that is nearly 0 or 100 becomes "<0.01" or ">99.9", so that "0" and "100" are always exact.
+    """
     value = 100 * failures / calls
     if 0 < value < 0.01:
         return "<0.01"

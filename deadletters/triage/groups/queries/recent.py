@@ -20,7 +20,8 @@ class RecentLetters:
 
     Attributes:
         letters: Up to `SAMPLE_SIZE` letters, newest first.
-        destinations: (value, letter count) pairs, most common first. `builds` has the same shape.
+        destinations: (destination or perspective, letter count) pairs, most common first.
+        builds: (build, letter count) pairs, most common first.
         stream_count: The number of distinct streams in the sample.
     """
 

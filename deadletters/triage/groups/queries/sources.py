@@ -1,4 +1,8 @@
-"""The groups, builds and runs of one source. A group can have letters from several sources."""
+"""Find the groups, builds and recovery runs that concern one source.
+
+A group can have letters from several sources, and its own timestamps cover all of them. Pages that are limited to one
+source use these queries instead, which read the times that `FingerprintSource` stores for each source.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -22,8 +26,12 @@ SELECT f.group_id, min(s.first_seen_at) AS first_seen_at, max(s.last_seen_at) AS
  WHERE %(group_ids)s::uuid[] IS NULL OR f.group_id = ANY (%(group_ids)s::uuid[])
  GROUP BY 1
 """
-"""The groups that have had a letter from `source`, among `group_ids` unless that is NULL. Includes pending deltas."""
+"""Selects each group that has had a letter from `source`, with the times of that source's failures.
 
+`group_ids` limits the groups, unless it is NULL. The deltas add the failures that have not been rolled up yet.
+"""
+
+# A source's `regressed_at` belongs to the group's current regression only if it is not before the group's `state_at`.
 _APPEARED = f"""
 SELECT * FROM (
     SELECT group_id, s.created_at > %(since)s AS is_new,
@@ -41,20 +49,20 @@ class Seen(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """The groups in which a source has failed for the first time, and those that have regressed in it."""
+    """The IDs of the groups whose error is `new` to a source, and of those whose error has `regressed` there."""
 
     new: Sequence[UUID]
     regressed: Sequence[UUID]
 
 
 def get_seen(source: str, group_ids: Sequence[UUID]) -> Mapping[UUID, Seen]:
-    """Return the times of a source's failures by group. Groups without a letter from the source are omitted."""
+    """Return when a source first and last failed in each group. Groups in which it never failed are omitted."""
     rows = fetch_all(SOURCE_GROUPS, {"source": source, "group_ids": list(group_ids)})
     return {row.group_id: Seen(row.first_seen_at, row.last_seen_at) for row in rows}
 
 
 def get_changes(source: str, since: datetime, *, limit: int, group_ids: list[UUID] | None = None) -> Changes:
-    """Return up to `limit` groups that are new to a source or have regressed in it after `since`."""
+    """Return up to `limit` groups whose error first appeared in `source`, or regressed there, after `since`."""
     rows = fetch_all(_APPEARED, {"source": source, "since": since, "limit": limit, "group_ids": group_ids})
     return Changes(
         new=[row.group_id for row in rows if row.is_new],
@@ -63,9 +71,10 @@ def get_changes(source: str, since: datetime, *, limit: int, group_ids: list[UUI
 
 
 def get_builds(source: str | None) -> QuerySet[Generation]:
-    """Return the builds that concern a source, or all builds.
+    """Return the builds that can have handled a source's tasks, or all builds if `source` is None.
 
-    Those are its own and, if it follows this project (see `builds.sql`), the project's.
+    These are the builds that the source has reported itself. If the source's tasks run in this Django project (see
+    `deadletters_follows_project` in `builds.sql`), the project's builds are included too. Their `source` is "".
     """
     if source is None:
         return Generation.objects.all()

@@ -1,4 +1,8 @@
-"""Charts of failures over time, by build, with a marker for each deploy."""
+"""Build bar charts of failures over time, split by build, with a marker for each deploy.
+
+A chart covers a *span*, such as the last 24 hours. If the user has not selected a span, `choose_span` picks one that
+fits the recent failures.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,7 +26,8 @@ GROUP_HEIGHT = 150
 OVERALL_HEIGHT = 110
 MAX_MARKS = 12
 QUIET_DAY = timedelta(hours=25)
-"""More than a day, so that the failures of a nightly job belong together."""
+"""The gap without failures that ends a wave. It is over a day, so that a nightly job's failures form one wave."""
+# True for a row whose source's tasks run in this Django project. The project's own builds have the `source` "".
 _FOLLOWS_PROJECT = Func("source_table", function="deadletters_follows_project", output_field=BooleanField())
 
 
@@ -36,7 +41,10 @@ class Span:
     steps: int
 
     def axis(self, now: datetime) -> Axis:
-        """Return the axis that ends now. Days align with the active time zone, shorter steps with the UTC counters."""
+        """Return the time axis whose last bar contains `now`.
+
+        Daily bars start at midnight in the active time zone. Shorter bars are aligned in UTC, like the stored counts.
+        """
         last = timezone.localtime(_round_down(now, min(self.step, HOUR)))
         if self.step == DAY:
             last = last.replace(hour=0, minute=0)
@@ -67,9 +75,10 @@ class Trend(NamedTuple):
 
 
 def choose_span(history: Sequence[counts.FailureCount], now: datetime) -> Span:
-    """Return the shortest span that shows the failures since the last quiet day. `history` has the oldest first.
+    """Return the shortest span that shows the whole of the latest wave of failures. `history` must be oldest first.
 
-    If the last 24 hours have failures to tell apart, earlier ones are ignored, because wider bars would merge them.
+    A wave starts after a gap of more than `QUIET_DAY` without failures. If the last 24 hours have distinct peaks,
+    earlier failures are ignored, because the wider bars of a longer span would merge the peaks.
     """
     day = LAST_DAY.axis(now)
     times = [count.at for count in history if count.at <= now]
@@ -83,7 +92,10 @@ def choose_span(history: Sequence[counts.FailureCount], now: datetime) -> Span:
 
 
 def _has_separate_failures(history: Sequence[counts.FailureCount], axis: Axis) -> bool:
-    """Return True if the bars have several peaks, or one that stands out from steady failures."""
+    """Return True if a chart on `axis` would show several peaks, or one peak above a steady level of failures.
+
+    A peak is a run of adjacent bars that are more than twice as high as the median bar.
+    """
     bars = [0] * axis.steps
     for count in history:
         index = axis.offset(count.at) // axis.step
@@ -97,9 +109,10 @@ def _has_separate_failures(history: Sequence[counts.FailureCount], axis: Axis) -
 
 
 def get_group_trend(group: FailureGroup, span_name: str, *, now: datetime, source: str | None = None) -> Trend:
-    """Return the chart of one group, for the named span or else for that of `choose_span`."""
+    """Return the chart of one group's failures. If `span_name` is not in `SPANS`, a span is chosen automatically."""
     fingerprints = GroupFingerprint.objects.filter(group=group).values("fingerprint")
     group_counts = GroupCount.objects.filter(fingerprint__in=fingerprints)
+    # Mark only the deploys that concern the sources of the group's letters.
     is_project_build = Q(Exists(group_counts.filter(_FOLLOWS_PROJECT)), source="")
     builds = sources.get_builds(source).filter(is_project_build | Q(source__in=group_counts.values("source_table")))
     span, history = _read_history(span_name, now, group.pk, source)
@@ -107,9 +120,9 @@ def get_group_trend(group: FailureGroup, span_name: str, *, now: datetime, sourc
 
 
 def get_overall_trend(span_name: str, *, now: datetime, source: str | None = None) -> Trend:
-    """Return the chart of all groups combined, for the named span or else for that of `choose_span`."""
+    """Return the chart of all groups' failures. If `span_name` is not in `SPANS`, a span is chosen automatically."""
     span, history = _read_history(span_name, now, None, source)
-    # An upgrade of a dashboard that only serves other services is not what made their tasks fail.
+    # If all letters come from other services, leave out this project's deploys, which cannot have caused the failures.
     has_own_letters = Exists(SourceCount.objects.filter(_FOLLOWS_PROJECT)) | ~Exists(SourceCount.objects.all())
     builds = sources.get_builds(source).filter(~Q(source="") | has_own_letters)
     return Trend(_build_chart(history, span.axis(now), builds, OVERALL_HEIGHT), span)
@@ -118,6 +131,7 @@ def get_overall_trend(span_name: str, *, now: datetime, source: str | None = Non
 def _read_history(
     span_name: str, now: datetime, group_id: UUID | None, source: str | None
 ) -> tuple[Span, Sequence[counts.FailureCount]]:
+    """Return the span to show, and the failure counts for it: by minute for the last day, and by hour before that."""
     named = next((span for span in SPANS if span.name == span_name), None)
     since = (named or SPANS[-1]).axis(now).start
     minutes_since = max(since, _round_down(now - DAY, HOUR))
@@ -129,7 +143,8 @@ def _build_chart(
     failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation], height: int
 ) -> BarChart:
     buckets = [(at, generation or gettext("No build"), failures) for at, generation, failures in failure_counts]
-    # A connector, such as the one for Celery, may run this project's builds. One deploy gets one marker.
+    # A connector, such as the one for Celery, may report the same build as this project. Leave out the connector's
+    # copy, so that one deploy gets one marker.
     in_project = Exists(builds.filter(source="", build=OuterRef("build")))
     named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))
     deploys = named_builds.filter(deployed_at__gte=axis.start).order_by("-deployed_at", "-first_seen_at")[:MAX_MARKS]

@@ -1,4 +1,10 @@
-"""Count the unfinished letters of groups by who acts next; see `unfinished.sql`. For the reasons, see `waits`."""
+"""Count the unfinished (open, held or recovering) letters of groups, by who has to act next.
+
+A group's unfinished letters are divided into up to three *shares*, one for each `DecisionKind`: the letters that need
+attention, those that are being recovered, and those that are suspended (held, muted or paused).
+
+The SQL is in `lifecycle/sql/triage/unfinished.sql`. To learn why the letters wait, use the `waits` module.
+"""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -11,11 +17,15 @@ from queues.db import Row, fetch_all, fetch_value, uuid_array
 
 
 class Share(NamedTuple):
-    """The letters of a group that need attention, those that automation has, or those that are set aside.
+    """The part of a group's unfinished (open, held or recovering) letters that has one `DecisionKind`.
 
     Attributes:
-        is_overdue: Automation has some of them, but has taken so long that they need attention.
-        run_id: A run in which some of them wait.
+        kind: Whether the letters need attention, are being recovered, or are suspended (held, muted or paused).
+        letters: The number of letters.
+        open_letters: How many of the letters are open.
+        sources: The sources of the letters, sorted.
+        is_overdue: Some of the letters need attention because their automatic recovery is taking too long.
+        run_id: A recovery run in which some of the letters wait, or None.
     """
 
     kind: DecisionKind
@@ -27,13 +37,16 @@ class Share(NamedTuple):
 
 
 def read_share(row: Row) -> Share:
-    """Convert a row of `deadletters_count_unfinished`."""
+    """Build a `Share`, a group's letters of one `DecisionKind`, from a row of `deadletters_count_unfinished`."""
     sources = sorted(set(row.sources))
     return Share(DecisionKind(row.kind), row.letters, row.open_letters, sources, row.is_overdue, row.run_id)
 
 
 def count_shares(group_ids: Sequence[UUID], *, source: str | None, now: datetime) -> dict[UUID, list[Share]]:
-    """Return the shares of each group, beginning with the one that needs attention."""
+    """Count each group's unfinished letters by `DecisionKind`, and return a `Share` for each kind that has letters.
+
+    The letters that need attention come first, then those that are being recovered, and then the suspended ones.
+    """
     sql = "SELECT * FROM deadletters_count_unfinished(%s::uuid[], %s, %s, %s) ORDER BY kind <> 'needs_person', kind"
     shares: dict[UUID, list[Share]] = {group_id: [] for group_id in group_ids}
     for row in fetch_all(sql, [uuid_array(group_ids), source or "", now, is_recovery_enabled()]):
@@ -42,7 +55,7 @@ def count_shares(group_ids: Sequence[UUID], *, source: str | None, now: datetime
 
 
 def is_overdue(group_id: UUID, *, source: str | None, now: datetime) -> bool:
-    """Return True if a group needs attention even for the letters that automation has."""
+    """Return True if the automatic recovery of a group's letters is taking so long that the group needs attention."""
     sql = """
         SELECT count(*) FROM deadletters_list_overdue_groups(%s)
          WHERE group_id = %s AND source IN ('', coalesce(%s, source))

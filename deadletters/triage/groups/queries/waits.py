@@ -1,9 +1,9 @@
-"""Count the reasons why the unfinished letters of groups wait.
+"""Explain why the unfinished (open, held or recovering) letters of groups wait, and count the letters by reason.
 
 A group can have a million letters, so only a sample is examined. A random sample would miss the one letter that needs
-an operator among many that policies will recover. So an index sorts the letters into *buckets*, whose letters agree in
-the columns that determine a decision (`WAIT_KEY_SQL`). The sample has the newest letters and the oldest letter of every
-bucket. `lifecycle/sql/rules/waits.sql` selects them.
+an operator among many that policies will recover. So an index sorts the letters into *buckets*: the letters of a bucket
+have the same values in the columns that determine why a letter waits (`WAIT_KEY_SQL`). The sample has the newest
+letters and the oldest letter of every bucket. `lifecycle/sql/rules/waits.sql` selects them.
 """
 
 from collections import defaultdict
@@ -21,7 +21,7 @@ from deadletters.triage.letters.queries.sentences import describe_waits
 from queues.db import fetch_all, uuid_array
 
 SAMPLE_SIZE = 200
-"""The number of letters that one call examines. The buckets share it, but each gets at least two."""
+"""The number of letters that `count_waits` examines. It is divided among the buckets, but each gets at least two."""
 MAX_BUCKETS = 1_000
 """The maximum number of buckets that are read for each fingerprint."""
 
@@ -36,12 +36,14 @@ class GroupWait:
     """The letters of one group, source and type that wait for the same reason.
 
     Attributes:
-        kind: Who ends the wait.
+        decision: The reason, as a code.
+        kind: Whether the letters need attention, are being recovered, or are suspended (held, muted or paused).
         sentence: Why the letters wait and, if they need an operator, what to do. Masked plain text.
-        message_type: Not masked.
+        message_type: The type of the letters. Not masked.
         letters: The number of these letters in the sample.
         is_lower_bound: There may be more than `letters`, because not all were examined.
-        until: The earliest known end of a wait. In a run, this is the run's start or its next canary.
+        until: The earliest known time at which a letter stops waiting, or None. For letters in a recovery run, this is
+            when the run starts, or sends its next canary (a single letter, as a trial).
         letter_id: The newest of the letters.
         dead_lettered_at: The `DeadLetter.dead_lettered_at` of the newest letter.
         run_id: A run in which some of the letters wait, or None.
@@ -76,9 +78,10 @@ def count_waits(
     now: datetime | None = None,
     sample_size: int = SAMPLE_SIZE,
 ) -> dict[UUID, list[GroupWait]]:
-    """Return the waits of each group: first those that need an operator, and then those with the most letters.
+    """Return the reasons why each group's unfinished letters wait, with the number of sampled letters for each.
 
-    Makes two queries and those of `describe_waits`, and may also read the schedule.
+    The reasons that need an operator come first, and then those with the most letters. This makes two queries, plus
+    those of `describe_waits`, and may also read the recovery schedule.
 
     Args:
         group_ids: The groups. A group that has no open, held or recovering letter gets an empty list.
